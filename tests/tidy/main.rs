@@ -13,16 +13,17 @@ use std::path::{Path, PathBuf};
 
 /// Crates of this repository that each crate may use. `wire` has the messages of xDS, so both sides may use
 /// it.
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 11] = [
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("ca", &[]),
     ("re2", &[]),
+    ("gotemplate", &[]),
     ("registry", &["ca", "re2"]),
     ("wire", &[]),
     ("xds", &["ca", "registry", "wire"]),
     ("istiod", &["ca", "registry", "wire", "xds"]),
     ("proxy", &["ca", "re2", "wire"]),
     ("agent", &["ca", "proxy", "wire"]),
-    ("istioctl", &["ca", "registry", "wire", "xds", "istiod", "agent", "proxy"]),
+    ("istioctl", &["ca", "registry", "wire", "xds", "istiod", "agent", "proxy", "gotemplate"]),
     ("tests", &["ca", "registry", "wire", "xds", "istiod", "agent", "proxy"]),
     ("fuzz", &["ca", "registry", "wire", "xds", "istiod", "agent", "proxy"]),
 ];
@@ -67,7 +68,7 @@ fn dependencies_between_crates_go_only_down() {
         names,
         "every crate has its line in ALLOWED_DEPENDENCIES"
     );
-    for (name, allowed) in ALLOWED_DEPENDENCIES {
+    for &(name, allowed) in ALLOWED_DEPENDENCIES {
         let (path, text) = &manifests[name];
         let used: BTreeSet<&str> = text
             .lines()
