@@ -18,7 +18,7 @@ pub mod yaml;
 
 pub use json_info::JsonInfo;
 pub use node::{Location, Path};
-pub use object::{Kind, Object, Spec, Typed, UnknownKind};
+pub use object::{Kind, Object, SOURCE_ANNOTATION, Spec, Typed, UnknownKind};
 pub use parse::{ConfigError, Warning, parse, parse_in, parse_mesh, parse_value};
 pub use validate::{
     NamespaceLookup, Problem, Severity, ValidationScope, is_dry_run, unknown_hosts, validate_set,

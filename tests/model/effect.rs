@@ -26,17 +26,19 @@ fn fields(
             for field in of().into_iter().filter(|field| field.without_effect.is_none()) {
                 let (key, path) = ((kind, message, field.name), format!("{path}.{}", field.name));
                 let is_new = out.insert(key, path.clone()).is_none();
-                if is_new && found.get(&key) != Some(&Change::Reported) {
+                let is_exception = EXCEPTIONS.iter().any(|(exception, _)| *exception == key);
+                if is_new && !is_exception && found.get(&key) != Some(&Change::Reported) {
                     fields(kind, field.shape, &path, found, out);
                 }
             }
         }
-        Shape::Value | Shape::OneOf(_) => {}
+        Shape::Value(_) | Shape::OneOf(_) => {}
     }
 }
 
 /// Fields without an effect on what these tests compare, with the reason why that is right.
-const EXCEPTIONS: [(Key, &str); 2] = [
+const EXCEPTIONS: [(Key, &str); 3] = [
+    ((Kind::MeshConfig, "MeshConfig", "discoverySelectors"), "istiod applies it when it reads a cluster"),
     ((Kind::Sidecar, "Port", "name"), "a name that users give and nothing refers to"),
     (
         (Kind::RequestAuthentication, "JwtRule", "timeout"),
@@ -122,7 +124,7 @@ fn alternatives(value: &Value, shape: Shape) -> Vec<Value> {
         (_, Value::Number(number)) => number.as_i64().map(|n| json!(n + 1)).into_iter().collect(),
         (_, Value::Bool(on)) => vec![json!(!on)],
         (_, Value::Array(items)) => {
-            let inner = if let Shape::List(inner) = shape { inner() } else { Shape::Value };
+            let inner = if let Shape::List(inner) = shape { inner() } else { shape };
             let first = items.first().map(|first| alternatives(first, inner)).unwrap_or_default();
             first.into_iter().map(|first| json!([first])).collect()
         }

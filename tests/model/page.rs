@@ -27,7 +27,7 @@ fn collect(shape: Shape, path: &str, out: &mut Vec<(&'static str, Vec<String>)>)
                 }
             }
         }
-        Shape::Value | Shape::OneOf(_) => {}
+        Shape::Value(_) | Shape::OneOf(_) => {}
     }
 }
 

@@ -11,7 +11,7 @@ pub(crate) mod declare;
 mod shape;
 
 pub(crate) use declare::{enumeration, message, oneof};
-pub use shape::{Field, Shape};
+pub use shape::{Field, Shape, ValueType};
 
 use super::node::{Content, Entry, Location, Node, Path, Segment, quoted};
 
@@ -49,9 +49,7 @@ pub trait Decode: Sized {
 
     /// Describes the values that the type accepts.
     #[must_use]
-    fn shape() -> Shape {
-        Shape::Value
-    }
+    fn shape() -> Shape;
 }
 
 /// Choice among fields of which at most one may be set (proto `oneof`).
@@ -340,6 +338,10 @@ impl Decode for String {
             }
         }
     }
+
+    fn shape() -> Shape {
+        Shape::Value(ValueType::String)
+    }
 }
 
 impl Decode for bool {
@@ -349,6 +351,10 @@ impl Decode for bool {
         }
         cx.wrong(node, "true or false");
         None
+    }
+
+    fn shape() -> Shape {
+        Shape::Value(ValueType::Boolean)
     }
 }
 
@@ -365,11 +371,19 @@ impl Decode for f64 {
         }
         value
     }
+
+    fn shape() -> Shape {
+        Shape::Value(ValueType::Number)
+    }
 }
 
 impl Decode for Value {
     fn decode(node: &Node, _: &mut Decoder) -> Option<Self> {
         Some(node.to_json())
+    }
+
+    fn shape() -> Shape {
+        Shape::Value(ValueType::Any)
     }
 }
 
@@ -401,6 +415,11 @@ macro_rules! integers {
                 }
                 value
             }
+
+            fn shape() -> Shape {
+                let range = ValueType::Integer { min: <$ty>::MIN.into(), max: <$ty>::MAX.into() };
+                Shape::Value(if $text { ValueType::IntegerOrString } else { range })
+            }
         }
     )*};
 }
@@ -426,6 +445,10 @@ impl Decode for Duration {
                 None
             }
         }
+    }
+
+    fn shape() -> Shape {
+        Shape::Value(ValueType::String)
     }
 }
 
@@ -504,6 +527,10 @@ impl Decode for Bytes {
                 None
             }
         }
+    }
+
+    fn shape() -> Shape {
+        Shape::Value(ValueType::String)
     }
 }
 

@@ -55,7 +55,7 @@ mod tests {
     /// Returns values for a field of this type, at least one of which can be decoded.
     fn samples(shape: Shape) -> Vec<Value> {
         match shape {
-            Shape::Value => vec![json!("a"), json!(1), json!(true), json!("1s"), json!("YQ==")],
+            Shape::Value(_) => vec![json!("a"), json!(1), json!(true), json!("1s"), json!("YQ==")],
             Shape::OneOf(names) => vec![json!(names.last())],
             Shape::List(inner) => samples(inner()).into_iter().map(|inner| json!([inner])).collect(),
             Shape::Map(inner) => samples(inner()).into_iter().map(|inner| json!({"1": inner})).collect(),
@@ -77,7 +77,7 @@ mod tests {
                     }
                 }
             }
-            Shape::Value | Shape::OneOf(_) => {}
+            Shape::Value(_) | Shape::OneOf(_) => {}
         }
     }
 

@@ -110,8 +110,8 @@ message! {
         service_settings: Vec<ServiceSettings> = "serviceSettings" ! CLUSTERS;
         /// Services that are only reachable within their cluster, by label.
         service_scope_configs: Vec<ServiceScopeConfig> = "serviceScopeConfigs" ! CLUSTERS;
-        /// Namespaces that are watched; all if empty.
-        discovery_selectors: Vec<LabelSelector> = "discoverySelectors" ! "Kubernetes is not supported as a source yet";
+        /// Namespaces of Kubernetes clusters that belong to the mesh; all if empty.
+        discovery_selectors: Vec<LabelSelector> = "discoverySelectors";
         /// Limits for the visibility of ServiceEntries, not parsed.
         service_entry_visibility: Option<Value> = "serviceEntryVisibility" ! "the visibility of a ServiceEntry is only determined by exportTo";
         default_config: Option<ProxyConfig> = "defaultConfig";

@@ -20,12 +20,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::diff_objects;
-use crate::config::{self, Object};
+use crate::config::{self, Object, SOURCE_ANNOTATION};
 use crate::snapshot::Snapshot;
 use crate::state::{Command, ObjectKey};
 
-/// Annotation that marks objects of a folder. Its value is `file:FOLDER/NAME`.
-pub const SOURCE_ANNOTATION: &str = "mesh.istio.io/source";
 /// Maximum size of a file in bytes.
 const MAX_FILE_SIZE: u64 = 8 << 20;
 

@@ -15,7 +15,7 @@ macro_rules! message {
     ($(
         $(#[$meta:meta])*
         pub struct $name:ident {
-            $( $(#[$fmeta:meta])* $field:ident : $ty:ty = $json:literal $(| $alias:literal)? $(~ $why:literal)? $(! $none:expr)?; )*
+            $( $(#[doc = $fdoc:literal])* $field:ident : $ty:ty = $json:literal $(| $alias:literal)? $(~ $why:literal)? $(! $none:expr)?; )*
         }
         $( oneof { $( $(#[$ometa:meta])* $ofield:ident : $oty:ty; )* } )?
         $( removed [$($removed:literal),* $(,)?] )?
@@ -23,7 +23,7 @@ macro_rules! message {
         $(#[$meta])*
         #[derive(Debug, Clone, PartialEq, Default)]
         pub struct $name {
-            $( $(#[$fmeta])* pub $field: $ty, )*
+            $( $(#[doc = $fdoc])* pub $field: $ty, )*
             $($( $(#[$ometa])* pub $ofield: Option<$oty>, )*)?
         }
 
@@ -65,6 +65,8 @@ macro_rules! message {
                     #[allow(unused_mut, reason = "only messages with a choice add to it")]
                     let mut fields: Vec<Field> = vec![$( Field {
                         name: $json,
+                        alias: $crate::config::decode::declare::first!($( Some($alias), )? None),
+                        description: concat!($($fdoc),*).trim_ascii(),
                         shape: <$ty as $crate::config::decode::Decode>::shape(),
                         without_effect: $crate::config::decode::declare::first!($( Some($none), )? None),
                     } ),*];
@@ -142,13 +144,13 @@ macro_rules! oneof {
     ($(
         $(#[$meta:meta])*
         pub enum $name:ident {
-            $( $(#[$vmeta:meta])* $variant:ident($ty:ty) = $json:literal $(! $none:expr)?, )*
+            $( $(#[doc = $vdoc:literal])* $variant:ident($ty:ty) = $json:literal $(! $none:expr)?, )*
         }
     )*) => {$(
         $(#[$meta])*
         #[derive(Debug, Clone, PartialEq)]
         pub enum $name {
-            $( $(#[$vmeta])* $variant($ty), )*
+            $( $(#[doc = $vdoc])* $variant($ty), )*
         }
 
         impl $crate::config::decode::OneOf for $name {
@@ -173,6 +175,8 @@ macro_rules! oneof {
             fn fields() -> Vec<$crate::config::decode::Field> {
                 vec![$( $crate::config::decode::Field {
                     name: $json,
+                    alias: None,
+                    description: concat!($($vdoc),*).trim_ascii(),
                     shape: <$ty as $crate::config::decode::Decode>::shape(),
                     without_effect: $crate::config::decode::declare::first!($( Some($none), )? None),
                 } ),*]

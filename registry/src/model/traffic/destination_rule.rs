@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Percent, PortSelector, WorkloadSelector};
-use crate::config::decode::{Decode, Decoder, enumeration, message, oneof};
+use crate::config::decode::{Decode, Decoder, Shape, ValueType, enumeration, message, oneof};
 use crate::config::node::{Content, Node};
 
 message! {
@@ -302,6 +302,10 @@ impl Decode for StatusCodes {
             cx.wrong(node, "a status code such as 503, or a range such as \"500-599\"");
         }
         codes
+    }
+
+    fn shape() -> Shape {
+        Shape::Value(ValueType::IntegerOrString)
     }
 }
 
