@@ -1,4 +1,4 @@
-//! Authentication of callers by client certificate or join token.
+//! Authentication of callers by client certificate, join token or service account token.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -27,6 +27,7 @@ pub struct Caller {
     identity: SpiffeId,
     proof: Proof,
     node: Option<NodeId>,
+    is_pod: bool,
 }
 
 /// Credential with which a caller proved its identity.
@@ -38,6 +39,8 @@ pub enum Proof {
     JoinToken { id: String },
     /// Expired certificate, with a request that is signed by its key.
     EndedCertificate,
+    /// Service account token that the API server of this cluster has accepted.
+    ServiceAccountToken { cluster: String },
 }
 
 /// The reason why a client certificate does not authenticate a caller.
@@ -66,17 +69,25 @@ impl Caller {
         if !info.is_valid_at(now) {
             return Err(AuthnError::NotValid);
         }
-        Ok(Self { identity: info.spiffe_id()?, proof: Proof::Certificate, node: info.node() })
+        Ok(Self::of_leaf(&info, Proof::Certificate)?)
     }
 
-    pub(crate) fn new(identity: SpiffeId, proof: Proof, node: Option<NodeId>) -> Self {
-        Self { identity, proof, node }
+    /// Returns the holder of a verified certificate.
+    pub(crate) fn of_leaf(leaf: &CertificateInfo, proof: Proof) -> Result<Self, X509Error> {
+        Ok(Self { identity: leaf.spiffe_id()?, proof, node: leaf.node(), is_pod: leaf.is_of_pod() })
+    }
+
+    /// Returns the pod whose service account token `cluster` has accepted.
+    #[must_use]
+    pub fn from_reviewed_token(identity: SpiffeId, cluster: impl Into<String>) -> Self {
+        let proof = Proof::ServiceAccountToken { cluster: cluster.into() };
+        Self { identity, proof, node: None, is_pod: true }
     }
 
     /// Returns the caller that redeemed the token `id` for `identity`.
     #[must_use]
     pub fn from_redeemed_token(identity: SpiffeId, id: impl Into<String>) -> Self {
-        Self { identity, proof: Proof::JoinToken { id: id.into() }, node: None }
+        Self { identity, proof: Proof::JoinToken { id: id.into() }, node: None, is_pod: false }
     }
 
     /// Adds the node id of a caller that joins with the public key of this hash.
@@ -99,6 +110,12 @@ impl Caller {
     #[must_use]
     pub fn node(&self) -> Option<NodeId> {
         self.node
+    }
+
+    /// Returns true if the caller has a service account token, or a certificate that was issued for one.
+    #[must_use]
+    pub fn is_pod(&self) -> bool {
+        self.is_pod
     }
 }
 
@@ -231,6 +248,21 @@ impl JoinToken {
 pub struct PresentedToken {
     pub id: String,
     pub secret_hash: Hash,
+}
+
+/// Service account token of Kubernetes as presented by a caller. It is not verified yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServiceAccountToken {
+    pub token: Secret,
+    /// Cluster that the caller names as its own.
+    pub cluster: Option<String>,
+}
+
+impl ServiceAccountToken {
+    #[must_use]
+    pub fn new(token: &str, cluster: Option<&str>) -> Self {
+        Self { token: Secret(token.to_owned()), cluster: cluster.map(str::to_owned) }
+    }
 }
 
 #[cfg(test)]

@@ -343,7 +343,8 @@ impl Authority {
     ///
     /// The certificate has an empty subject, the caller's identity as its only name, and both extended key
     /// usages. Its validity period begins [`BACK_DATE`] before `now` and has the requested length, within the
-    /// configured limits and no longer than that of the issuing certificate.
+    /// configured limits and no longer than that of the issuing certificate. Pods get at most the default
+    /// lifetime, because their certificates cannot be revoked.
     ///
     /// # Errors
     ///
@@ -365,6 +366,7 @@ impl Authority {
             return Err(SignError::Reserved(identity.clone()));
         }
         check_requested_names(csr, identity)?;
+        let requested = requested.filter(|lifetime| !caller.is_pod() || *lifetime < self.lifetimes.default);
         self.issue(csr, vec![uri_name(identity)?], requested, now, serial)
     }
 

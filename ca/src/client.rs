@@ -2,8 +2,8 @@
 //!
 //! [`CertificateSource`] generates a key, requests a certificate, and renews it as [`crate::renewal`] says.
 //! It publishes the current identity in a `watch` channel, from which [`crate::tls`] reads. Certificates come
-//! from a [`CertificateIssuer`]: a certificate service over the network ([`RemoteIssuer`]), or the authority
-//! in the same process ([`LocalIssuer`]).
+//! from a [`CertificateIssuer`]: a certificate service over the network ([`RemoteIssuer`], [`PodIssuer`]), or the
+//! authority in the same process ([`LocalIssuer`]).
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,11 +21,13 @@ use crate::tls::IdentityWatch;
 use crate::x509;
 
 mod issuer;
+mod pod;
 pub use crate::svid::Identity;
 pub use issuer::{
     CertificateIssuer, ConnectError, LocalIssuer, RemoteIssuer, RequestCredential, RequestError,
     bootstrap_tls, connect, connection_advice,
 };
+pub use pod::PodIssuer;
 
 /// File with the identity, its key, chain and roots. One file, so that they are replaced together.
 const IDENTITY_FILE: &str = "identity";

@@ -82,7 +82,7 @@ pub fn authenticate_expired(
             window: RoundedDuration(window),
         });
     }
-    Ok(Caller::new(info.spiffe_id()?, Proof::EndedCertificate, info.node()))
+    Ok(Caller::of_leaf(&info, Proof::EndedCertificate)?)
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@
 //! with which it joined, and is the first half of the serial number of all its certificates. So the control
 //! plane can tell apart machines with the same service account, without a list of certificates, and
 //! certificates reveal nothing else to peers.
+//!
+//! Pods are not nodes. Their certificates have [`NodeId::POD`] in place of an id.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,6 +25,9 @@ const SERIAL_DIGITS: usize = 2 * DIGITS;
 pub struct NodeId([u8; 8]);
 
 impl NodeId {
+    /// First half of the serial numbers of all certificates of pods.
+    pub const POD: Self = Self(*b"k8s-pod\0");
+
     /// Returns the id of the node that joins with the public key of this hash.
     #[must_use]
     pub fn of_key(key: Hash) -> Self {

@@ -5,8 +5,12 @@
 //! certificate of its connection, or, after that has expired, with the certificate in
 //! [`EXPIRED_CERTIFICATE_METADATA`] and a request for the key of that certificate.
 //!
-//! Istio's agents send their token with every request, each time with a new key. Therefore the certificate of
-//! the connection takes precedence over a token for the same identity, and over a bearer token of another
+//! A pod authenticates every request with its service account token (`authorization: Bearer ...`) and names its
+//! cluster in [`CLUSTER_METADATA`]. Its certificate alone gets it no further one, so that its identity ends
+//! after the pod is deleted.
+//!
+//! On machines, Istio's agents send their token with every request, each time with a new key. Therefore a
+//! machine's certificate takes precedence over a token for the same identity, and over a bearer token of another
 //! kind.
 
 use std::future::Future;
@@ -14,13 +18,16 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use tonic::metadata::AsciiMetadataValue;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Request, Response, Status};
 
-use crate::authn::{AuthnError, Caller, Hash, JoinToken, PresentedToken, TOKEN_PREFIX};
+use crate::authn::{
+    AuthnError, Caller, Hash, JoinToken, PresentedToken, Proof, ServiceAccountToken, TOKEN_PREFIX,
+};
 use crate::authority::{Authority, Serial, SignError, check_requested_names};
 use crate::expired_renewal::{self, ExpiredRenewalError};
 use crate::identity::SpiffeId;
+use crate::node::NodeId;
 use crate::renewal::Clock;
 use crate::state::{RedeemRefused, TokenRefused};
 use crate::tls::{PeerCertificates, TrustAnchors};
@@ -38,6 +45,9 @@ use pb::{IstioCertificateRequest, IstioCertificateResponse};
 /// Metadata key of an expired certificate: the chain in PEM, leaf first.
 pub const EXPIRED_CERTIFICATE_METADATA: &str = "istio-ended-certificate-bin";
 
+/// Metadata key of the cluster that has issued a service account token.
+pub const CLUSTER_METADATA: &str = "clusterid";
+
 /// Maximum size of a request in bytes.
 const MAX_REQUEST: usize = 64 * 1024;
 
@@ -50,6 +60,25 @@ pub enum RedeemError {
     Identity(#[from] TokenRefused),
     /// No decision is possible at present. A retry may succeed.
     #[error("cannot redeem join tokens at this time: {0}")]
+    Unavailable(String),
+}
+
+/// The reason why a service account token gives no identity.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ReviewError {
+    #[error(
+        "the bearer token must be a join token (`{TOKEN_PREFIX}...`); the mesh has no Kubernetes cluster"
+    )]
+    NoCluster,
+    #[error("the service account token is refused: {0}")]
+    Invalid(String),
+    /// The token is valid, but its cluster may not have this identity.
+    #[error("{0}")]
+    Forbidden(String),
+    #[error("too many service account tokens to review; try again later")]
+    Overloaded,
+    /// No decision is possible at present. A retry may succeed.
+    #[error("cannot review service account tokens at this time: {0}")]
     Unavailable(String),
 }
 
@@ -73,6 +102,16 @@ pub trait Backend: Send + Sync + 'static {
         key_hash: Hash,
         from: Option<IpAddr>,
     ) -> impl Future<Output = Result<Caller, RedeemError>> + Send;
+
+    /// Verifies a service account token, sent from the address `from`, with its cluster. Without clusters, all
+    /// tokens are refused.
+    fn review(
+        &self,
+        _token: ServiceAccountToken,
+        _from: Option<IpAddr>,
+    ) -> impl Future<Output = Result<Caller, ReviewError>> + Send {
+        std::future::ready(Err(ReviewError::NoCluster))
+    }
 
     /// Checks that the node of an authenticated caller is not revoked.
     ///
@@ -131,6 +170,9 @@ impl<B: Backend> CertificateService<B> {
                 let key = Hash::of(&public_key);
                 self.backend.redeem(presented, key, from).await.map_err(redeem_status)?.with_key(key)
             }
+            Credential::ServiceAccount(token) => {
+                self.backend.review(token, from).await.map_err(|e| review_status(&e))?
+            }
             Credential::Certificate(peer) => {
                 Caller::from_certificate(peer.chain(), (self.clock)()).map_err(|e| authn_status(&e))?
             }
@@ -148,10 +190,15 @@ impl<B: Backend> CertificateService<B> {
                 .map_err(|e| dormancy_status(&e))?
             }
         };
+        if caller.is_pod() && !matches!(caller.proof(), Proof::ServiceAccountToken { .. }) {
+            return Err(Status::permission_denied(
+                "the certificate of a pod is only renewed with its service account token",
+            ));
+        }
         self.backend.admit(&caller).await.map_err(|e| admit_status(&e))?;
         let requested = u64::try_from(request.validity_duration).ok().map(Duration::from_secs);
-        let serial =
-            caller.node().map_or_else(Serial::random, Serial::of_node).map_err(|e| sign_status(&e))?;
+        let node = if caller.is_pod() { Some(NodeId::POD) } else { caller.node() };
+        let serial = node.map_or_else(Serial::random, Serial::of_node).map_err(|e| sign_status(&e))?;
         let chain =
             authority.sign(&csr, &caller, requested, (self.clock)(), serial).map_err(|e| sign_status(&e))?;
         let not_after =
@@ -187,6 +234,7 @@ enum Credential {
         /// text.
         claimed_identity: SpiffeId,
     },
+    ServiceAccount(ServiceAccountToken),
     Certificate(PeerCertificates),
     /// Chain in PEM.
     Expired(Vec<u8>),
@@ -199,6 +247,14 @@ impl Credential {
     fn of(request: &Request<IstioCertificateRequest>, now: SystemTime) -> Result<Self, Status> {
         let peer = request.extensions().get::<PeerCertificates>().filter(|peer| !peer.chain().is_empty());
         let identified = peer.and_then(|peer| Caller::from_certificate(peer.chain(), now).ok());
+        let identified = identified.filter(|caller| !caller.is_pod());
+        let has_expired = request.metadata().contains_key(EXPIRED_CERTIFICATE_METADATA);
+        if identified.is_none()
+            && !has_expired
+            && let Some(token) = Self::service_account(request.metadata())
+        {
+            return Ok(Self::ServiceAccount(token));
+        }
         let refused = match request.metadata().get("authorization").map(Self::bearer) {
             Some(Ok((presented, claimed_identity))) => match (identified, peer) {
                 (Some(caller), Some(peer)) if *caller.identity() == claimed_identity => {
@@ -220,6 +276,14 @@ impl Credential {
             (None, Some(peer)) => Ok(Self::Certificate(peer.clone())),
             (None, None) => Err(authn_status(&AuthnError::Missing)),
         }
+    }
+
+    /// Returns the bearer token, unless it is a join token.
+    fn service_account(metadata: &MetadataMap) -> Option<ServiceAccountToken> {
+        let text = |key: &str| metadata.get(key)?.to_str().ok();
+        let token = text("authorization")?.strip_prefix("Bearer ")?;
+        let cluster = text(CLUSTER_METADATA).filter(|cluster| !cluster.is_empty());
+        (!token.starts_with(TOKEN_PREFIX)).then(|| ServiceAccountToken::new(token, cluster))
     }
 
     /// Parses the join token in an `authorization` header, and returns it with the identity in its text.
@@ -260,6 +324,16 @@ fn redeem_status(error: RedeemError) -> Status {
         )
         | RedeemError::Identity(_) => Status::permission_denied(text),
         RedeemError::Unavailable(_) => Status::unavailable(text),
+    }
+}
+
+fn review_status(error: &ReviewError) -> Status {
+    let text = error.to_string();
+    match error {
+        ReviewError::NoCluster | ReviewError::Invalid(_) => Status::unauthenticated(text),
+        ReviewError::Forbidden(_) => Status::permission_denied(text),
+        ReviewError::Overloaded => Status::resource_exhausted(text),
+        ReviewError::Unavailable(_) => Status::unavailable(text),
     }
 }
 

@@ -207,7 +207,13 @@ impl CertificateInfo {
     /// Returns the node to which the certificate belongs, see [`crate::node`].
     #[must_use]
     pub fn node(&self) -> Option<NodeId> {
-        NodeId::of_serial(&self.serial)
+        NodeId::of_serial(&self.serial).filter(|node| *node != NodeId::POD)
+    }
+
+    /// Returns true if the certificate was issued for a service account token.
+    #[must_use]
+    pub fn is_of_pod(&self) -> bool {
+        NodeId::of_serial(&self.serial) == Some(NodeId::POD)
     }
 
     /// Returns true if `now` is within the validity period.

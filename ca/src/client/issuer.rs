@@ -25,7 +25,7 @@ use crate::service::pb::istio_certificate_service_client::IstioCertificateServic
 use crate::svid::{Chain, Identity};
 use crate::tls::verify::FingerprintVerifier;
 use crate::tls::{
-    self, ClientTls, ExpectedIdentities, LocalCertificate, MinVersion, PeerVerification, Trust,
+    self, ClientTls, ExpectedIdentities, LocalCertificate, MinVersion, PeerVerification, Trust, TrustAnchors,
 };
 use crate::x509;
 
@@ -172,25 +172,36 @@ impl CertificateIssuer for RemoteIssuer {
             ) => RequestError::Refused(text),
             (_, e) => RequestError::Unavailable(e.into()),
         })?;
-        let lifetime_seconds = lifetime.map_or(0, |lifetime| lifetime.as_secs());
-        let mut request = Request::new(IstioCertificateRequest {
-            csr: x509::to_pem("CERTIFICATE REQUEST", csr),
-            validity_duration: i64::try_from(lifetime_seconds).unwrap_or(i64::MAX),
-            metadata: None,
-        });
-        *request.metadata_mut() = metadata;
-        let mut client = IstioCertificateServiceClient::new(channel);
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, client.create_certificate(request))
-            .await
-            .map_err(|_| RequestError::Unavailable(format!("{endpoint}: no response in time")))?
-            .map_err(|status| from_status(&endpoint, &status))?;
-        Chain::from_reply(&response.into_inner().cert_chain)
-            .map_err(|e| RequestError::Unavailable(format!("{endpoint}: {e}")))
+        create_certificate(&endpoint, channel, metadata, csr, lifetime).await
     }
 
     fn can_join(&self) -> bool {
         self.token.is_some()
     }
+}
+
+/// Calls the certificate service at `endpoint` with the credentials in `metadata`.
+pub(super) async fn create_certificate(
+    endpoint: &str,
+    channel: Channel,
+    metadata: MetadataMap,
+    csr: &CertificateSigningRequestDer<'static>,
+    lifetime: Option<Duration>,
+) -> Result<Chain, RequestError> {
+    let lifetime_seconds = lifetime.map_or(0, |lifetime| lifetime.as_secs());
+    let mut request = Request::new(IstioCertificateRequest {
+        csr: x509::to_pem("CERTIFICATE REQUEST", csr),
+        validity_duration: i64::try_from(lifetime_seconds).unwrap_or(i64::MAX),
+        metadata: None,
+    });
+    *request.metadata_mut() = metadata;
+    let mut client = IstioCertificateServiceClient::new(channel);
+    let response = tokio::time::timeout(REQUEST_TIMEOUT, client.create_certificate(request))
+        .await
+        .map_err(|_| RequestError::Unavailable(format!("{endpoint}: no response in time")))?
+        .map_err(|status| from_status(endpoint, &status))?;
+    Chain::from_reply(&response.into_inner().cert_chain)
+        .map_err(|e| RequestError::Unavailable(format!("{endpoint}: {e}")))
 }
 
 /// Returns a list of addresses that does not change. A `watch` keeps its last value after its sender is
@@ -207,8 +218,16 @@ fn current_certificate_tls(identity: Arc<Identity>) -> Result<Arc<ClientConfig>,
 
 /// Creates the TLS configuration for a machine whose certificate has expired. It presents none.
 fn expired_certificate_tls(identity: &Identity) -> Result<Arc<ClientConfig>, rustls::Error> {
-    let expected = ExpectedIdentities::one(SpiffeId::control_plane(&identity.spiffe_id.trust_domain()));
-    let verify = PeerVerification::Peer { trust: Trust::Fixed(Arc::clone(identity.anchors())), expected };
+    anonymous_tls(Arc::clone(identity.anchors()), &identity.spiffe_id.trust_domain())
+}
+
+/// Creates a TLS configuration that verifies the control plane of `domain` and presents no certificate.
+pub(super) fn anonymous_tls(
+    anchors: Arc<TrustAnchors>,
+    domain: &TrustDomain,
+) -> Result<Arc<ClientConfig>, rustls::Error> {
+    let expected = ExpectedIdentities::one(SpiffeId::control_plane(domain));
+    let verify = PeerVerification::Peer { trust: Trust::Fixed(anchors), expected };
     ClientTls {
         own: LocalCertificate::Nothing,
         verify,

@@ -12,7 +12,8 @@ use super::pb::istio_certificate_service_client::IstioCertificateServiceClient a
 use super::*;
 use crate::authn::{Secret, TokenBinding};
 use crate::client::{
-    CertificateIssuer as _, CertificateSource, RemoteIssuer, RequestCredential, RequestError, bootstrap_tls,
+    CertificateIssuer as _, CertificateSource, PodIssuer, RemoteIssuer, RequestCredential, RequestError,
+    bootstrap_tls,
 };
 use crate::fixtures::{Ca, HOUR, ca, domain, now, reviews};
 use crate::identity::SpiffeId;
@@ -46,6 +47,14 @@ impl Backend for OneMember {
             }
             CaOutcome::Refused(reason) => Err(reason.into()),
             CaOutcome::Changed | CaOutcome::Unchanged => Err(RedeemError::Unavailable("?".to_owned())),
+        }
+    }
+
+    async fn review(&self, token: ServiceAccountToken, _: Option<IpAddr>) -> Result<Caller, ReviewError> {
+        if token == ServiceAccountToken::new("token-of-reviews", Some("east")) {
+            Ok(Caller::from_reviewed_token(reviews(), "east"))
+        } else {
+            Err(ReviewError::Invalid("unknown".to_owned()))
         }
     }
 
@@ -544,5 +553,42 @@ async fn a_restarted_workload_needs_no_token() {
     let csr = PrivateKey::generate().unwrap().request().unwrap();
     let result = stranger.request(csr.der(), &RequestCredential::Initial, None).await;
     assert!(matches!(result, Err(RequestError::Refused(_))));
+    fixture.end().await;
+}
+
+#[tokio::test]
+async fn a_pod_needs_its_token_for_every_certificate_and_is_not_recorded() {
+    let (fixture, folder) = (start().await, tempfile::tempdir().unwrap());
+    let mut issuer = PodIssuer {
+        endpoint: fixture.address.clone(),
+        token_file: folder.path().join("token"),
+        roots_file: folder.path().join("roots"),
+        cluster: "east".to_owned(),
+        trust_domain: domain(),
+    };
+    std::fs::write(&issuer.token_file, "token-of-reviews\n").unwrap();
+    std::fs::write(&issuer.roots_file, x509::certificates_to_pem(fixture.ca.root.roots())).unwrap();
+    let key = PrivateKey::generate().unwrap();
+    let csr = key.request().unwrap();
+    let chain = issuer.request(csr.der(), &RequestCredential::Initial, Some(100 * HOUR)).await.unwrap();
+    let identity = Arc::new(Identity::new(chain, key, now()).unwrap());
+    assert!(identity.not_after <= now() + 24 * HOUR, "a pod gets at most the default lifetime");
+    let caller = Caller::from_certificate(&identity.chain, now()).unwrap();
+    assert_eq!((caller.identity(), caller.is_pod(), caller.node()), (&reviews(), true, None));
+    assert!(fixture.backend.state.lock().unwrap().nodes().is_empty());
+
+    let current = RequestCredential::Certificate(Arc::clone(&identity));
+    issuer.request(csr.der(), &current, None).await.unwrap();
+    let mut without_token = RemoteIssuer::renew_only(vec![fixture.address.clone()]);
+    for credential in [current.clone(), RequestCredential::Expired(Arc::clone(&identity))] {
+        let refused = without_token.request(csr.der(), &credential, None).await.unwrap_err();
+        assert!(refused.to_string().contains("only renewed with its service account token"), "{refused}");
+    }
+    let mut client = fixture.with_certificate(identity).await;
+    let result = client.create_certificate(request(&csr.pem().unwrap(), Some("revoked"))).await;
+    assert_eq!(code(result), Code::Unauthenticated);
+    std::fs::write(&issuer.token_file, "revoked").unwrap();
+    assert!(matches!(issuer.request(csr.der(), &current, None).await, Err(RequestError::Refused(_))));
+    drop(client);
     fixture.end().await;
 }
