@@ -138,6 +138,7 @@ impl ProxySettings {
             metadata: Vec::new(),
             excluded_types: Vec::new(),
             keepalive: None,
+            servers_only: false,
         });
         config.identity = Some(identity);
         config.admin = Some(Address::Socket(self.admin));

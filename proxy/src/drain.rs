@@ -1,6 +1,8 @@
 //! Graceful shutdown: stops accepting connections, lets open requests finish and closes the rest.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
@@ -18,6 +20,8 @@ pub struct Drain {
     accepting: CancellationToken,
     /// Cancelled when listeners for traffic to the workload stop accepting.
     inbound: CancellationToken,
+    /// Set when clients of the workload must not keep their connections.
+    leaving: Arc<AtomicBool>,
     handed_over: CancellationToken,
     cut: CancellationToken,
 }
@@ -77,6 +81,18 @@ impl Drain {
     #[must_use]
     pub fn leaves_sockets_open(&self) -> bool {
         self.handed_over.is_cancelled()
+    }
+
+    /// Ends each inbound HTTP connection after its next request, so that clients move to other instances.
+    /// Listeners continue to accept.
+    pub fn announce_leaving(&self) {
+        self.leaving.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether inbound HTTP connections end after their next request.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Relaxed)
     }
 
     /// Stops accepting connections. This is the first step.

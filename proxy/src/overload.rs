@@ -311,6 +311,12 @@ impl Overload {
         Ok(Admitted { _all: all, _of_listener: of_listener })
     }
 
+    /// Returns the number of open downstream connections that count against the limit.
+    #[must_use]
+    pub fn open_connections(&self) -> u64 {
+        self.connections.open.load(Ordering::Relaxed)
+    }
+
     /// Returns whether connections are accepted, as a value that notifies of changes.
     #[must_use]
     pub fn accepting(&self) -> watch::Receiver<bool> {

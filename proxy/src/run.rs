@@ -73,6 +73,7 @@ pub struct Proxy {
     state: watch::Receiver<ServerState>,
     xds: watch::Receiver<StreamStatus>,
     drain: Drain,
+    overload: Arc<Overload>,
     grace: std::time::Duration,
     quit: CancellationToken,
     /// Ends the control tasks after the workers have ended.
@@ -132,7 +133,7 @@ impl Proxy {
         options.overload = Arc::clone(&overload);
         let writers = options.writers.clone();
         let handles = start_workers(&config, workers, options)?;
-        tasks.spawn(overload.watch(control.clone()));
+        tasks.spawn(Arc::clone(&overload).watch(control.clone()));
 
         // 5. Stream to the control plane, which owns the table writer from now on.
         let xds = start_xds(&config, writer, &tasks, &control).await;
@@ -171,6 +172,7 @@ impl Proxy {
             state,
             xds,
             drain,
+            overload,
             grace,
             quit,
             control,
@@ -212,6 +214,7 @@ impl Proxy {
             inherited: self.inherited.clone(),
             tables: Arc::clone(&self.tables),
             drain: self.drain.clone(),
+            overload: Arc::clone(&self.overload),
             ports: self.own_ports.clone(),
         }
     }

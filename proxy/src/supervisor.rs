@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::drain::Drain;
+use crate::overload::Overload;
 use crate::sockets::InheritedSockets;
 use crate::tables::TableStore;
 use crate::telemetry::ServerState;
@@ -64,11 +65,23 @@ pub struct ProxyHandle {
     pub(crate) inherited: InheritedSockets,
     pub(crate) tables: Arc<TableStore>,
     pub(crate) drain: Drain,
+    pub(crate) overload: Arc<Overload>,
     /// Sockets of the proxy's own ports, and the token that ends their service.
     pub(crate) ports: (Arc<[OwnedFd]>, CancellationToken),
 }
 
 impl ProxyHandle {
+    /// Asks clients of the workload to move to other instances, while all traffic is still served.
+    pub fn announce_leaving(&self) {
+        self.drain.announce_leaving();
+    }
+
+    /// Returns the number of open connections of clients, in both directions.
+    #[must_use]
+    pub fn open_connections(&self) -> u64 {
+        self.overload.open_connections()
+    }
+
     /// Notifies the service manager of the proxy's state until `stop` is cancelled: that it is ready, once it
     /// has its configuration or the control plane does not respond in time, that it is alive, while every
     /// worker responds, and that it stops.

@@ -55,6 +55,7 @@ pub(super) fn settings(pb: core::ApiConfigSource, resources: &Update) -> Result<
                 metadata,
                 excluded_types: Vec::new(),
                 keepalive: None,
+                servers_only: false,
             });
         }
         None => return Err(Invalid::missing("grpc_services[0].envoy_grpc")),
@@ -92,6 +93,7 @@ pub(super) fn settings(pb: core::ApiConfigSource, resources: &Update) -> Result<
         metadata,
         excluded_types: without,
         keepalive,
+        servers_only: false,
     })
 }
 

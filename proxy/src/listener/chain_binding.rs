@@ -8,6 +8,7 @@ use super::worker_listener::WorkerListener;
 use crate::change_flag::Subscription;
 use crate::connection::Connection;
 use crate::http::connection_manager::Hcm;
+use crate::xds::listener::Direction;
 
 /// Listener and filter chain of an HTTP connection, updated after changes of the configuration.
 #[derive(Debug)]
@@ -73,6 +74,12 @@ impl ChainBinding {
         *self.http.borrow_mut() = Rc::clone(&http);
         *self.runtime.borrow_mut() = current;
         Ok(http)
+    }
+
+    /// Returns whether the listener is for traffic to the workload.
+    #[must_use]
+    pub fn is_inbound(&self) -> bool {
+        self.slot.current().active.listener.direction == Direction::Inbound
     }
 
     /// Subscribes to changes of the listener.

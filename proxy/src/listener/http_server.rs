@@ -134,6 +134,9 @@ impl Client {
             }
         };
         self.listeners.refresh();
+        if self.listeners.worker.drain.is_leaving() && self.binding.is_inbound() {
+            self.connection.drain();
+        }
         match self.binding.http() {
             Ok(http) => forward(http, self.connection, request).await,
             Err(http) => {

@@ -154,3 +154,18 @@ async fn an_address_in_use_prevents_the_start() {
     let error = Proxy::start(config, None).await.unwrap_err().to_string();
     assert!(error.contains("cannot bind the statistics port"), "{error}");
 }
+
+#[tokio::test]
+async fn a_leaving_proxy_serves_inbound_requests_and_then_closes_their_connections() {
+    let inbound = DIRECT.replace("  - name: in\n", "  - name: in\n    traffic_direction: INBOUND\n");
+    let config = bootstrap::parse(&inbound, jiff::Timestamp::UNIX_EPOCH).unwrap();
+    let proxy = Proxy::start(config, None).await.unwrap();
+    let traffic = proxy.tables().load().listeners["in"].sockets.local()[0];
+    proxy.handle().announce_leaving();
+    let answer = send_request(traffic, "GET / HTTP/1.1\r\nhost: a\r\n\r\n");
+    let answer = tokio::time::timeout(Duration::from_secs(20), answer).await.unwrap();
+    assert!(answer.contains("connection: close") && answer.ends_with("tea"), "{answer}");
+    let stop = CancellationToken::new();
+    stop.cancel();
+    proxy.run(stop).await;
+}

@@ -39,6 +39,7 @@ pub struct MemberSelector {
     configured: Vec<Address>,
     /// Members that the control plane has announced. They are preferred.
     announced: Vec<Address>,
+    ignores_announcements: bool,
     /// Members that were tried in this round, as text.
     tried: BTreeSet<String>,
     /// Number of rounds without a stream.
@@ -57,12 +58,18 @@ impl MemberSelector {
             node: node.to_owned(),
             configured: members,
             announced: Vec::new(),
+            ignores_announcements: false,
             tried: BTreeSet::new(),
             rounds: 0,
             refusals: 0,
             answers: BTreeMap::new(),
             revision: None,
         }
+    }
+
+    /// Keeps to the configured addresses, for clients that reach the control plane through a load balancer.
+    pub fn ignore_announcements(&mut self) {
+        self.ignores_announcements = true;
     }
 
     /// Returns the member to connect to, or `None` if there are no members.
@@ -86,7 +93,7 @@ impl MemberSelector {
     /// Replaces the announced members. Invalid addresses and empty lists are ignored.
     pub fn on_members(&mut self, members: &[String]) {
         let announced: Vec<Address> = members.iter().filter_map(|member| Address::parse(member)).collect();
-        if !announced.is_empty() {
+        if !announced.is_empty() && !self.ignores_announcements {
             self.announced = announced;
         }
         if self.next().is_none() {
@@ -304,5 +311,16 @@ mod tests {
         let gateway = selector.next().unwrap();
         selector.on_end(&gateway, &AttemptResult::Refused(MoveHint::Behind), &mut rng);
         assert_eq!(selector.revision(), None);
+    }
+
+    #[test]
+    fn a_client_behind_a_load_balancer_ignores_announced_members() {
+        let service = Address::parse("istiod.istio-system.svc:15012").unwrap();
+        let mut selector = MemberSelector::new("pod", vec![service.clone()]);
+        selector.ignore_announcements();
+        selector.on_members(&["10.0.0.1:15012".to_owned()]);
+        let refused = AttemptResult::Refused(MoveHint::Surplus);
+        selector.on_end(&service, &refused, &mut fastrand::Rng::with_seed(1));
+        assert_eq!((selector.next(), selector.refusals()), (Some(service), 1));
     }
 }

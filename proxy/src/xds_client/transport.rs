@@ -71,6 +71,8 @@ pub struct XdsSettings {
     pub excluded_types: Vec<ResourceType>,
     /// Interval and timeout of pings; `None` for values that every server accepts.
     pub keepalive: Option<(Duration, Duration)>,
+    /// Connects to `servers` only, and never to the members that the control plane announces.
+    pub servers_only: bool,
 }
 
 /// TLS settings of the connection to the control plane.
@@ -203,6 +205,9 @@ impl Transport {
     /// Maintains a stream until `stop` is cancelled. While there is none, the accepted resources stay in use.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut selector = MemberSelector::new(self.client.node_id(), self.settings.servers.clone());
+        if self.settings.servers_only {
+            selector.ignore_announcements();
+        }
         if let Some(revision) = self.status.borrow().revision {
             selector.on_revision(revision);
         }

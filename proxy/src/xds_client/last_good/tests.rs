@@ -22,6 +22,7 @@ fn transport() -> (Transport, Arc<TableStore>, watch::Receiver<StreamStatus>) {
         metadata: Vec::new(),
         excluded_types: Vec::new(),
         keepalive: None,
+        servers_only: false,
     };
     let client = Client::new(Node { id: "sidecar~1.1.1.1~a.b~c".into(), ..Node::default() }, Protocol::Delta);
     let rng = fastrand::Rng::with_seed(1);

@@ -103,6 +103,7 @@ async fn a_lost_stream_is_reopened_with_the_accepted_versions_and_tables_stay() 
             metadata: Vec::new(),
             excluded_types: Vec::new(),
             keepalive: None,
+            servers_only: false,
         },
         client: Client::new(Node { id: "n".into(), ..Default::default() }, Protocol::Delta),
         writer,
@@ -166,6 +167,7 @@ async fn a_tls_mismatch_is_reported_with_advice() {
             metadata: Vec::new(),
             excluded_types: Vec::new(),
             keepalive: None,
+            servers_only: false,
         };
         assert!(settings.keepalive().0 > Duration::from_secs(300), "gRPC's servers allow no more");
         let selector = MemberSelector::new("n", settings.servers.clone());
@@ -239,6 +241,7 @@ async fn served_by(
             metadata: Vec::new(),
             excluded_types: Vec::new(),
             keepalive: None,
+            servers_only: false,
         },
         client: Client::new(Node { id: "n".into(), ..Default::default() }, Protocol::Delta),
         writer,
@@ -300,6 +303,7 @@ async fn a_server_that_sends_no_response_is_not_abandoned() {
             metadata: vec![("x-token".parse().unwrap(), "secret".parse().unwrap())],
             excluded_types: Vec::new(),
             keepalive: None,
+            servers_only: false,
         },
         client: Client::new(Node::default(), Protocol::Sotw),
         writer,
