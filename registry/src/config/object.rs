@@ -28,8 +28,6 @@ pub trait Typed {
 
 /// Annotation that marks the objects of a source. Its value is `file:FOLDER/NAME` or `kubernetes:CLUSTER`.
 pub const SOURCE_ANNOTATION: &str = "mesh.istio.io/source";
-/// Annotation with the time at which an object was created in its Kubernetes cluster, in seconds since 1970.
-const CREATED_ANNOTATION: &str = "mesh.istio.io/created";
 
 /// API group of the kinds about traffic.
 const NETWORKING: &str = "networking.istio.io";
@@ -328,22 +326,15 @@ impl Object {
             && self.raw == other.raw
     }
 
-    /// Marks the object as the copy of one that was created in a Kubernetes cluster at `created`.
-    pub fn set_kubernetes_origin(&mut self, cluster: &str, created: i64) {
+    /// Marks the object as the copy of one in a Kubernetes cluster.
+    pub fn set_kubernetes_cluster(&mut self, cluster: &str) {
         self.annotations.insert(SOURCE_ANNOTATION.to_owned(), format!("kubernetes:{cluster}"));
-        self.annotations.insert(CREATED_ANNOTATION.to_owned(), created.to_string());
     }
 
     /// Returns the Kubernetes cluster from which the object was copied.
     #[must_use]
     pub fn kubernetes_cluster(&self) -> Option<&str> {
         self.annotations.get(SOURCE_ANNOTATION)?.strip_prefix("kubernetes:")
-    }
-
-    /// Returns the time at which the original of a copy from Kubernetes was created.
-    pub(crate) fn created_in_kubernetes(&self) -> Option<i64> {
-        self.kubernetes_cluster()?;
-        self.annotations.get(CREATED_ANNOTATION)?.parse().ok()
     }
 
     /// Returns `Kind/namespace/name`, for messages.

@@ -154,9 +154,7 @@ impl Entry<'_> {
             return ObjectResult::Unchanged(Revision(old.revision));
         }
         let mut new = Object::clone(object);
-        // The oldest object wins a conflict, whatever the order in which a cluster's objects were copied.
-        let created = object.created_in_kubernetes().or(old.as_ref().map(|old| old.created));
-        new.created = created.unwrap_or(self.created());
+        new.created = old.as_ref().map_or(self.created(), |old| old.created);
         new.revision = self.revision.0;
         new.generation = match &old {
             Some(old) if old.raw == new.raw => old.generation,
