@@ -37,14 +37,28 @@ fn fields(
 }
 
 /// Fields without an effect on what these tests compare, with the reason why that is right.
-const EXCEPTIONS: [(Key, &str); 3] = [
+const EXCEPTIONS: &[(Key, &str)] = &[
     ((Kind::MeshConfig, "MeshConfig", "discoverySelectors"), "istiod applies it when it reads a cluster"),
     ((Kind::Sidecar, "Port", "name"), "a name that users give and nothing refers to"),
     (
         (Kind::RequestAuthentication, "JwtRule", "timeout"),
         "istiod fetches keys, and waits that long for them",
     ),
+    ((Kind::MeshConfig, "MeshConfig", "enablePrometheusMerge"), INJECTION),
+    ((Kind::MeshConfig, "ProxyConfig", "discoveryAddress"), INJECTION),
+    ((Kind::MeshConfig, "ProxyConfig", "proxyAdminPort"), INJECTION),
+    ((Kind::MeshConfig, "ProxyConfig", "concurrency"), INJECTION),
+    ((Kind::MeshConfig, "ProxyConfig", "interceptionMode"), INJECTION),
+    ((Kind::MeshConfig, "ProxyConfig", "statusPort"), INJECTION),
+    ((Kind::MeshConfig, "ProxyConfig", "terminationDrainDuration"), INJECTION),
+    ((Kind::MeshConfig, "ProxyConfig", "meshId"), INJECTION),
+    ((Kind::MeshConfig, "ProxyConfig", "holdApplicationUntilProxyStarts"), INJECTION),
+    ((Kind::ProxyConfig, "ProxyConfigResource", "selector"), INJECTION),
+    ((Kind::ProxyConfig, "ProxyConfigResource", "concurrency"), INJECTION),
+    ((Kind::ProxyConfig, "ProxyConfigResource", "environmentVariables"), INJECTION),
 ];
+
+const INJECTION: &str = "it applies when a pod gets its sidecar, which the tests of the crate `inject` check";
 
 /// Objects of an example, and the configuration that proxies get for them.
 struct Baseline {

@@ -146,9 +146,8 @@ kinds! {
     /// Patches for Envoy's configuration.
     EnvoyFilter(EnvoyFilter, EnvoyFilter) "envoyfilters" ["ef"] NETWORKING, ["v1alpha3"]
         ! "the configuration of proxies is not patched";
-    /// Settings of proxies.
-    ProxyConfig(ProxyConfigResource, ProxyConfigResource) "proxyconfigs" ["pc"] NETWORKING, ["v1beta1"]
-        ! "each proxy is configured in the settings of its machine's agent";
+    /// Settings of injected sidecars.
+    ProxyConfig(ProxyConfigResource, ProxyConfigResource) "proxyconfigs" ["pc"] NETWORKING, ["v1beta1"];
     /// WebAssembly extension of proxies.
     WasmPlugin(WasmPlugin, WasmPlugin) "wasmplugins" ["wp"] "extensions.istio.io", ["v1alpha1"]
         ! "proxies do not run extensions";

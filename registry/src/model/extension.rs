@@ -234,7 +234,7 @@ message! {
         concurrency: Option<i32> = "concurrency";
         /// Environment variables of the proxy.
         environment_variables: BTreeMap<String, String> = "environmentVariables";
-        image: Option<ProxyImage> = "image";
+        image: Option<ProxyImage> = "image" ! "the image of the sidecar has no variants";
     }
 
     /// Container image of the proxy.

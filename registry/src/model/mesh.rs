@@ -19,7 +19,7 @@ pub(crate) mod without_effect;
 
 pub use provider::*;
 pub use proxy_config::*;
-use without_effect::{CLUSTERS, GATEWAYS, LOG_FILES, METRICS, STAT_NAMES, TRACING};
+use without_effect::{CLUSTERS, GATEWAYS, LOG_FILES, STAT_NAMES, TRACING};
 
 message! {
     /// Mesh-wide settings.
@@ -55,7 +55,7 @@ message! {
         /// Disables the access log of connections that match no filter chain.
         disable_envoy_listener_log: bool = "disableEnvoyListenerLog" ! "listeners have no separate access log";
         /// Merges application metrics into those of the proxy; enabled if absent.
-        enable_prometheus_merge: Option<bool> = "enablePrometheusMerge" ! METRICS;
+        enable_prometheus_merge: Option<bool> = "enablePrometheusMerge";
         /// Name pattern for statistics of inbound clusters.
         inbound_cluster_stat_name: String = "inboundClusterStatName" ! STAT_NAMES;
         /// Name pattern for statistics of outbound clusters.

@@ -17,13 +17,19 @@ trustDomain: cluster.local
 ";
 
 #[test]
-fn the_mesh_configuration_of_istios_chart_loads_with_one_warning() {
-    let (_, _, warnings) = registry::config::parse_mesh("mesh", CHART).unwrap();
+fn the_mesh_configuration_of_istios_chart_loads_without_warnings() {
+    assert_eq!(registry::config::parse_mesh("mesh", CHART).unwrap().2, []);
+}
+
+#[test]
+fn one_warning_lists_all_fields_without_effect() {
+    let text = "defaultConfig:\n  drainDuration: 10s\nenableTracing: true\n";
+    let (_, _, warnings) = registry::config::parse_mesh("mesh", text).unwrap();
     let [only] = warnings.as_slice() else { panic!("{warnings:?}") };
     let message = only.to_string();
     assert!(message.starts_with("mesh:2:3: 2 fields have no effect in this mesh"), "{message}");
-    assert!(message.contains("defaultConfig.discoveryAddress (line 2): proxies are configured"), "{message}");
-    assert!(message.contains("enablePrometheusMerge (line 6): "), "{message}");
+    assert!(message.contains("defaultConfig.drainDuration (line 2): proxies are configured"), "{message}");
+    assert!(message.contains("enableTracing (line 3): "), "{message}");
 }
 
 #[test]
@@ -37,20 +43,6 @@ fn mesh_networks_cause_a_warning() {
     assert_eq!(parse("w.yaml", &map("")).unwrap().1, []);
     let networks = "east: {endpoints: [{fromRegistry: a}]}";
     check_warning(&map(networks), "w.yaml:6:17: data.meshNetworks: has no effect in this mesh");
-}
-
-#[test]
-fn proxy_metadata_without_effect_causes_a_warning() {
-    let check = |entries: &str, expected: &[&str]| {
-        let text = format!("defaultConfig: {{proxyMetadata: {{{entries}}}}}\n");
-        let (_, _, warnings) = registry::config::parse_mesh("mesh", &text).unwrap();
-        assert_eq!(warnings.iter().map(|warning| warning.path.as_str()).collect::<Vec<_>>(), expected);
-    };
-    check("ISTIO_META_HTTP10: '1'", &[]);
-    check(
-        "ISTIO_META_HTTP10: '1', ISTIO_META_DNS_CAPTURE: 'true'",
-        &["defaultConfig.proxyMetadata.ISTIO_META_DNS_CAPTURE"],
-    );
 }
 
 #[test]

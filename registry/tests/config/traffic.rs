@@ -13,7 +13,6 @@ fn kinds_without_effect_cause_a_warning() {
     };
     let patch = "configPatches: [{applyTo: CLUSTER, patch: {operation: MERGE, value: {lb_policy: RANDOM}}}]";
     check("networking.istio.io/v1alpha3\nkind: EnvoyFilter", patch);
-    check("networking.istio.io/v1beta1\nkind: ProxyConfig", "concurrency: 2");
     check("extensions.istio.io/v1alpha1\nkind: WasmPlugin", "url: oci://a/b");
     check("extensions.istio.io/v1alpha1\nkind: TrafficExtension", "lua: {inlineCode: 'function x() end'}");
 }

@@ -6,9 +6,9 @@ use super::traffic_policy::{
     check_client_tls, check_connection_pool, check_locality, check_outlier_detection, check_zones,
 };
 use super::{Checker, grammar, substitution};
-use crate::model::mesh::without_effect::{AGENT, LOG_FILES, METRICS};
+use crate::model::mesh::without_effect::{LOG_FILES, METRICS};
 use crate::model::mesh::{
-    AccessLogEncoding, CIPHER_SUITES, ECDH_CURVES, EnvoyFileAccessLogProvider, ExtensionProvider, HTTP10,
+    AccessLogEncoding, CIPHER_SUITES, ECDH_CURVES, EnvoyFileAccessLogProvider, ExtensionProvider,
     LabelSelector, LabelSelectorOperator, LogFormatKind, MeshConfig, Provider, ProxyConfig, TlsConfig,
 };
 use crate::model::traffic::TlsProtocol;
@@ -264,11 +264,6 @@ fn check_proxy_config(cx: &mut Checker, config: &ProxyConfig) {
     if let Some(port) = config.status_port {
         cx.port("statusPort", port);
     }
-    cx.entries("proxyMetadata", &config.proxy_metadata, |cx, name, _| {
-        if name != HTTP10 {
-            cx.without_effect(AGENT);
-        }
-    });
     cx.opt("tracing", config.tracing.as_ref(), |cx, tracing| {
         cx.percent("sampling", tracing.sampling);
         cx.opt("tlsSettings", tracing.tls_settings.as_ref(), check_client_tls);

@@ -15,7 +15,7 @@ use crate::model::workload::ReadinessProbe;
 pub const HTTP10: &str = "ISTIO_META_HTTP10";
 
 message! {
-    /// Settings of proxies. Most take effect when the proxy starts.
+    /// Settings of proxies. Most apply only to injected sidecars, and take effect when the pod is created.
     pub struct ProxyConfig {
         /// Folder for generated files.
         config_path: String = "configPath" ! AGENT;
@@ -24,14 +24,14 @@ message! {
         /// Drain time of old connections during a hot restart; 45 s if absent.
         drain_duration: Option<Duration> = "drainDuration" ! AGENT;
         /// Address of istiod.
-        discovery_address: String = "discoveryAddress" ! AGENT;
+        discovery_address: String = "discoveryAddress";
         /// Interval between discovery requests.
         discovery_refresh_delay: Option<Duration> = "discoveryRefreshDelay" ! AGENT;
         zipkin_address: String = "zipkinAddress" ! TRACING;
         statsd_udp_address: String = "statsdUdpAddress" ! METRICS;
         envoy_metrics_service_address: String = "envoyMetricsServiceAddress" ! METRICS;
         /// Admin port; 15000 if absent.
-        proxy_admin_port: Option<u16> = "proxyAdminPort" ! AGENT;
+        proxy_admin_port: Option<u16> = "proxyAdminPort";
         availability_zone: String = "availabilityZone" ! AGENT;
         /// Authentication of istiod.
         control_plane_auth_policy: AuthenticationPolicy = "controlPlaneAuthPolicy" ! AGENT;
@@ -40,9 +40,9 @@ message! {
         /// Maximum length of a statistics name; 189 if absent.
         stat_name_length: Option<i32> = "statNameLength" ! METRICS;
         /// Number of worker threads; derived from the CPU limit if absent, one per core if 0.
-        concurrency: Option<i32> = "concurrency" ! AGENT;
+        concurrency: Option<i32> = "concurrency";
         proxy_bootstrap_template_path: String = "proxyBootstrapTemplatePath" ! AGENT;
-        interception_mode: InboundInterceptionMode = "interceptionMode" ! AGENT;
+        interception_mode: InboundInterceptionMode = "interceptionMode";
         tracing: Option<ProxyTracing> = "tracing" ! TRACING;
         /// SDS settings, not parsed.
         sds: Option<Value> = "sds" ! AGENT;
@@ -50,25 +50,25 @@ message! {
         envoy_access_log_service: Option<RemoteService> = "envoyAccessLogService" ! LOG_FILES;
         /// Metrics over gRPC.
         envoy_metrics_service: Option<RemoteService> = "envoyMetricsService" ! METRICS;
-        /// Environment variables of the proxy; only [`HTTP10`] has an effect.
+        /// Environment variables of injected sidecars. [`HTTP10`] applies to all proxies.
         proxy_metadata: BTreeMap<String, String> = "proxyMetadata";
         /// Envoy's runtime settings.
         runtime_values: BTreeMap<String, String> = "runtimeValues" ! AGENT;
         /// Port of the agent; 15020 if absent.
-        status_port: Option<u16> = "statusPort" ! AGENT;
+        status_port: Option<u16> = "statusPort";
         /// Additional labels of metrics.
         extra_stat_tags: Vec<String> = "extraStatTags" ! METRICS;
         gateway_topology: Option<Topology> = "gatewayTopology" ! GATEWAYS;
         /// Drain time of open connections at shutdown; 5 s if absent.
-        termination_drain_duration: Option<Duration> = "terminationDrainDuration" ! AGENT;
+        termination_drain_duration: Option<Duration> = "terminationDrainDuration";
         /// ID of the mesh; empty stands for the trust domain.
-        mesh_id: String = "meshId" ! AGENT;
+        mesh_id: String = "meshId";
         /// Health check that agents run against the application.
         readiness_probe: Option<ReadinessProbe> = "readinessProbe" ! AGENT;
         /// Statistics that are kept.
         proxy_stats_matcher: Option<ProxyStatsMatcher> = "proxyStatsMatcher" ! METRICS;
         /// Starts applications after the proxy.
-        hold_application_until_proxy_starts: Option<bool> = "holdApplicationUntilProxyStarts" ! AGENT;
+        hold_application_until_proxy_starts: Option<bool> = "holdApplicationUntilProxyStarts";
         /// Additional root certificates.
         ca_certificates_pem: Vec<String> = "caCertificatesPem" ! "the roots of istiod's certificate authority are the only ones inside the mesh";
         image: Option<ProxyImage> = "image" ! AGENT;
@@ -302,7 +302,7 @@ enumeration! {
         /// Redirection with iptables.
         Redirect = "REDIRECT",
         /// TPROXY, which preserves the client's address.
-        Tproxy = "TPROXY",
+        Tproxy = "TPROXY" ! "pods with this mode are refused",
         /// No capture.
         None = "NONE",
     }
