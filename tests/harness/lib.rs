@@ -7,6 +7,7 @@
 //! - [`oidc`] issues tokens.
 //! - [`consul`] runs real Consul servers and a fake one. [`peers`] finds the programs that `tests/run` has installed.
 //! - [`netns`] creates several machines on one host, and [`captured`] runs workloads with captured traffic on them.
+//! - [`kubernetes`] has clusters with a real node, and API servers without one.
 //! - [`failover`] disables leaders while clients use [`registers`] through the [`admin`] API and simulated [`proxies`] have streams. [`history`] checks the results.
 
 pub mod admin;
@@ -21,6 +22,7 @@ pub mod fleet;
 pub mod history;
 pub mod http;
 pub mod istiod;
+pub mod kubernetes;
 pub mod load;
 pub mod mesh;
 pub mod netns;

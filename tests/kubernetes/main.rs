@@ -1,0 +1,6 @@
+//! Tests on a real Kubernetes cluster. `tests/kubernetes/run` starts it and runs them.
+//!
+//! Modules whose names begin with `api_` use only `tests::kubernetes::ApiServer`, and also run without root.
+
+mod api_server;
+mod cluster;
