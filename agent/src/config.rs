@@ -56,6 +56,7 @@ impl Config {
                 loopback_block: proxy
                     .loopback_block
                     .map_or_else(String::new, |(base, prefix)| format!("{base}/{prefix}")),
+                cluster: String::new(),
             },
             DataPlane::Envoy { .. } => WatchNamesRequest::default(),
         }

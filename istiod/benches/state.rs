@@ -176,6 +176,7 @@ fn service(number: usize, host: &str, source: &SourceId) -> Service {
         export_to: Vec::new(),
         subject_alt_names: Vec::new(),
         traffic_distribution: TrafficDistribution::default(),
+        kubernetes: None,
         labels: [("app".to_owned(), format!("service-{number}"))].into(),
         created: 0,
         source: source.clone(),

@@ -26,6 +26,7 @@ pub mod backup;
 pub mod consul;
 mod duration;
 pub mod jwks;
+pub mod kubernetes;
 mod leases;
 mod reader;
 mod reference;
@@ -98,6 +99,8 @@ pub struct Config {
     pub folders: Vec<PathBuf>,
     /// Consul cluster as a source of services.
     pub consul: Option<consul::Consul>,
+    /// Kubernetes clusters of the mesh.
+    pub kubernetes: Vec<kubernetes::Cluster>,
     /// Fetching of the keys of token issuers.
     pub jwks: jwks::Jwks,
     pub backups: Option<backup::Backups>,
@@ -244,6 +247,7 @@ impl Config {
         }
         self.folders = reader.take_list("sources.files", |text| Ok(text.into()));
         self.consul = consul::read(&mut reader);
+        self.kubernetes = kubernetes::read(&mut reader);
         let mistakes = reader.mistakes(&name);
         if mistakes.is_empty() { Ok(()) } else { Err(mistakes) }
     }
@@ -275,6 +279,7 @@ impl Config {
             leases: leases::DEFAULT,
             folders: Vec::new(),
             consul: None,
+            kubernetes: Vec::new(),
             jwks: jwks::Jwks::default(),
             backups: None,
             log_level: "info".to_owned(),
@@ -387,6 +392,7 @@ fn read_settings(reader: &mut Reader) -> Config {
         leases: leases::read(reader, base.leases),
         folders: reader.take_list("sources.files", |text| Ok(text.into())),
         consul: consul::read(reader),
+        kubernetes: kubernetes::read(reader),
         jwks: jwks::read(reader),
         backups: backup::read(reader),
         log_level: reader.take("log.level", base.log_level, level),
@@ -543,12 +549,16 @@ impl fmt::Display for Config {
         )?;
         writeln!(f, "  leastFreeBytes: {}", raft.least_free_bytes)?;
         leases::write(f, &self.leases)?;
-        if !self.folders.is_empty() || self.consul.is_some() {
+        if !self.folders.is_empty() || self.consul.is_some() || !self.kubernetes.is_empty() {
             let folders: serde_json::Value = self.folders.iter().map(|folder| path(folder)).collect();
             writeln!(f, "sources:\n  files: {folders}")?;
         }
         if let Some(consul) = &self.consul {
             write!(f, "{consul}")?;
+        }
+        if !self.kubernetes.is_empty() {
+            writeln!(f, "  kubernetes:")?;
+            self.kubernetes.iter().try_for_each(|cluster| write!(f, "{cluster}"))?;
         }
         write!(f, "{}", self.jwks)?;
         if let Some(backups) = &self.backups {

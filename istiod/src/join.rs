@@ -240,15 +240,15 @@ impl WorkloadService for AgentService {
         request: Request<WatchNamesRequest>,
     ) -> Result<Response<NamesStream>, Status> {
         let (namespace, _) = self.workload(&request)?;
-        let WatchNamesRequest { labels, loopback_block } = request.into_inner();
+        let WatchNamesRequest { labels, loopback_block, cluster } = request.into_inner();
         let block =
             (!loopback_block.is_empty()).then(|| loopback_block.parse()).transpose().map_err(|_| {
                 Status::invalid_argument(format!(
                     "loopback_block: `{loopback_block}` is not an address block such as 127.240.0.0/16"
                 ))
             })?;
-        let scope =
-            Arc::new(DnsScope { namespace, labels: labels.into_iter().collect(), loopback_block: block });
+        let (labels, cluster) = (labels.into_iter().collect(), Some(cluster).filter(|name| !name.is_empty()));
+        let scope = Arc::new(DnsScope { namespace, labels, loopback_block: block, cluster });
         let updates =
             futures::stream::unfold((self.snapshots.clone(), None), move |(mut snapshots, sent)| {
                 let scope = Arc::clone(&scope);

@@ -18,6 +18,7 @@ pub mod config;
 mod expiry;
 mod exposition;
 mod join;
+mod kubernetes;
 mod leadership;
 mod liveness;
 mod mesh_dns;
@@ -98,9 +99,17 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> anyhow::Result<
     tracing::info!(address = %metrics_listener.local_addr()?, "metrics server listening");
     ports::serve_metrics(metrics_listener, registry, readiness, &tasks, &stopped);
 
+    let clusters = kubernetes::connect(&config.kubernetes, &tasks, &stopped);
     let running = boot::start(&mut config, &metrics.raft, &clock, &tasks, &stopped).await?;
     let raft = running.started.raft.clone();
-    let member = Member { config: &config, clock: &clock, tasks: &tasks, stop: &stopped, ready: &ready };
+    let member = Member {
+        config: &config,
+        clusters: &clusters,
+        clock: &clock,
+        tasks: &tasks,
+        stop: &stopped,
+        ready: &ready,
+    };
     let thread = member.serve(running, status, &metrics).await?;
 
     let fatal_error = tokio::select! {
@@ -122,6 +131,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> anyhow::Result<
 #[derive(Clone, Copy)]
 struct Member<'a> {
     config: &'a Config,
+    clusters: &'a kubernetes::Clusters,
     clock: &'a Clock,
     tasks: &'a TaskTracker,
     stop: &'a CancellationToken,
@@ -138,7 +148,7 @@ impl Member<'_> {
         status: Status,
         metrics: &Metrics,
     ) -> anyhow::Result<RaftThread> {
-        let Self { config, clock, tasks, stop, ready } = self;
+        let Self { config, clusters, clock, tasks, stop, ready } = self;
         let clients = peering.as_ref().map(|peering| peering.clients.clone()).unwrap_or_default();
         let key = peering.as_ref().map(|peering| peering.secrets.key.clone());
         let peers = peering.map(|peering| peering.start(&started, config, clock, tasks, stop)).transpose()?;
@@ -158,6 +168,8 @@ impl Member<'_> {
         let lease_task = liveness.clone().run(started.raft.clone(), connected, clock.clone(), stop.clone());
         tasks.spawn(lease_task);
         background::start(config, &started, &metrics.sources, clock, tasks, stop);
+        let import = kubernetes::services::Import::new(clusters, &started, clock, &metrics.kubernetes);
+        tasks.spawn(import.run(stop.clone()));
 
         // Pushes to proxies.
         let Started { raft, updates, snapshots, access, revoked, thread, .. } = started;
@@ -165,7 +177,13 @@ impl Member<'_> {
         let push = Push::new(config.push(), updates, joined, status.clone(), tasks.clone());
         tasks.spawn(push.run(stop.clone()));
 
-        let sources = metrics.sources.consul.reports.clone().with_folders(&config.folders);
+        let sources = metrics
+            .sources
+            .consul
+            .reports
+            .clone()
+            .with_folders(&config.folders)
+            .with_clusters(clusters.clone());
         let clock = clock.clone();
         let handles = Handles { raft, snapshots, access, revoked, status, issuing, liveness, sources, clock };
         self.open_ports(&handles, identity, joins, peers, &clients).await?;
@@ -181,7 +199,7 @@ impl Member<'_> {
         peers: Option<Peers>,
         clients: &OnceLock<LocalClients>,
     ) -> anyhow::Result<()> {
-        let Self { config, clock, tasks, stop, ready } = self;
+        let Self { config, clock, tasks, stop, ready, .. } = self;
         let xds = listen(config, "xds", config.xds).await?;
         let admin = listen(config, "admin", config.admin).await?;
         let advertised =

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use registry::merge::accessors::Labels;
-use registry::model::service::{Endpoint, Resolution, Service};
+use registry::model::service::{Endpoint, Health, Resolution, Service};
 use registry::snapshot::Snapshot;
 use wire::mesh::{Name, Names};
 use xds::translate::names::{block_address, domains, service_addresses};
@@ -18,49 +18,68 @@ pub(crate) struct DnsScope {
     pub(crate) labels: Labels,
     /// Loopback block of its proxy. Set only without traffic capture.
     pub(crate) loopback_block: Option<Ipv4Net>,
+    /// Kubernetes cluster of a pod, whose DNS resolves the services of that cluster.
+    pub(crate) cluster: Option<String>,
 }
 
-/// Services and endpoints from which the names are computed. Equal values give equal names.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct VisibleServices(Vec<(Arc<Service>, Arc<[Endpoint]>)>);
+/// Services from which the names are computed. Equal values give equal names.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct VisibleServices(Vec<VisibleService>);
 
-impl PartialEq for VisibleServices {
+#[derive(Debug, Clone)]
+struct VisibleService {
+    /// Service that has the name.
+    named: Arc<Service>,
+    /// Service that has the addresses: another one if `named` is of type `ExternalName`.
+    target: Arc<Service>,
+    /// Endpoints of a headless target, whose addresses it resolves to.
+    endpoints: Option<Arc<[Endpoint]>>,
+}
+
+impl PartialEq for VisibleService {
     fn eq(&self, other: &Self) -> bool {
-        let same = |((a, a_endpoints), (b, b_endpoints)): (&(Arc<Service>, Arc<[Endpoint]>), &(_, _))| {
-            Arc::ptr_eq(a, b) && Arc::ptr_eq(a_endpoints, b_endpoints)
-        };
-        self.0.len() == other.0.len() && self.0.iter().zip(&other.0).all(same)
+        let endpoints = |service: &Self| service.endpoints.as_ref().map(|endpoints| endpoints.as_ptr());
+        Arc::ptr_eq(&self.named, &other.named)
+            && Arc::ptr_eq(&self.target, &other.target)
+            && endpoints(self) == endpoints(other)
     }
 }
 
 impl DnsScope {
-    /// Returns the services that the workload sees. Headless services come with their endpoints, whose
-    /// addresses they resolve to.
+    /// Returns the services that the workload sees, without those that the DNS of its cluster resolves.
     pub(crate) fn visible_services(&self, snapshot: &Snapshot) -> VisibleServices {
-        let services = snapshot.services_for(&self.namespace, &self.labels).into_iter();
+        let visible = |named: Arc<Service>| {
+            let target = match named.external_name() {
+                Some(host) => {
+                    snapshot.service(snapshot.resolve_alias(host, &self.namespace), Some(&self.namespace))?
+                }
+                None => &named,
+            };
+            if self.is_resolved_by_cluster(&named) && self.is_resolved_by_cluster(target) {
+                return None;
+            }
+            let endpoints = self.is_headless(target).then(|| Arc::clone(snapshot.endpoints_of(target)));
+            Some(VisibleService { target: Arc::clone(target), endpoints, named })
+        };
         VisibleServices(
-            services
-                .map(|service| {
-                    let endpoints = if self.is_headless(&service) {
-                        Arc::clone(snapshot.endpoints_of(&service))
-                    } else {
-                        Arc::default()
-                    };
-                    (service, endpoints)
-                })
-                .collect(),
+            snapshot.services_for(&self.namespace, &self.labels).into_iter().filter_map(visible).collect(),
         )
     }
 
     /// Returns all names with their addresses. If several services have the same name, the first one wins.
     pub(crate) fn names(&self, services: &VisibleServices, domain: &str) -> Names {
         let mut names: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
-        for (service, endpoints) in &services.0 {
-            let addresses = self.addresses(service, endpoints);
+        for VisibleService { named, target, endpoints } in &services.0 {
+            let endpoints = endpoints.as_deref().unwrap_or_default();
+            let addresses = self.addresses(target, endpoints);
             if addresses.is_empty() {
                 continue;
             }
-            for host in domains(service.hostname.as_str(), &self.namespace, domain) {
+            let aliases = named.kubernetes.iter().flat_map(|kubernetes| kubernetes.aliases.iter().cloned());
+            for host in domains(&named.hostname, &self.namespace, domain).into_iter().chain(aliases) {
+                for (label, address) in pod_names(endpoints) {
+                    names.entry(format!("{label}.{host}")).or_default().push(address);
+                }
                 names.entry(host.to_ascii_lowercase()).or_insert_with(|| addresses.clone());
             }
         }
@@ -68,7 +87,15 @@ impl DnsScope {
             host,
             addresses: addresses.iter().map(ToString::to_string).collect(),
         };
-        Names { names: names.into_iter().map(name).collect(), domain: domain.to_owned() }
+        let domain = if self.cluster.is_some() { String::new() } else { domain.to_owned() };
+        Names { names: names.into_iter().map(name).collect(), domain }
+    }
+
+    /// Returns whether the DNS of the pod's cluster has the complete answer for a service.
+    fn is_resolved_by_cluster(&self, service: &Service) -> bool {
+        let (Some(cluster), Some(kubernetes)) = (&self.cluster, &service.kubernetes) else { return false };
+        kubernetes.clusters.contains_key(cluster)
+            && (kubernetes.clusters.len() == 1 || !self.is_headless(service))
     }
 
     fn addresses(&self, service: &Service, endpoints: &[Endpoint]) -> Vec<IpAddr> {
@@ -77,15 +104,19 @@ impl DnsScope {
             return address.map(IpAddr::from).into_iter().collect();
         }
         if self.is_headless(service) {
+            // Kubernetes only publishes pods that are ready.
+            let published =
+                endpoints.iter().filter(|e| service.kubernetes.is_none() || e.health == Health::Healthy);
             let mut addresses: Vec<IpAddr> =
-                endpoints.iter().filter_map(|endpoint| endpoint.address.parse().ok()).collect();
+                published.filter_map(|endpoint| endpoint.address.parse().ok()).collect();
             addresses.sort();
             addresses.dedup();
             return addresses;
         }
         // Only single addresses can be DNS answers.
-        let single =
-            service_addresses(service).into_iter().filter(|net| net.prefix_len() == net.max_prefix_len());
+        let single = service_addresses(service, self.cluster.as_deref().unwrap_or_default())
+            .into_iter()
+            .filter(|net| net.prefix_len() == net.max_prefix_len());
         single.map(|net| net.addr()).collect()
     }
 
@@ -95,6 +126,14 @@ impl DnsScope {
             && service.resolution == Resolution::None
             && service.addresses.is_empty()
     }
+}
+
+/// Returns the DNS labels of the ready pods of a headless service, with their addresses.
+fn pod_names(endpoints: &[Endpoint]) -> impl Iterator<Item = (&String, IpAddr)> {
+    let ready = endpoints.iter().filter(|endpoint| endpoint.health == Health::Healthy);
+    ready.filter_map(|endpoint| {
+        Some((endpoint.labels.get(Endpoint::HOSTNAME_LABEL)?, endpoint.address.parse().ok()?))
+    })
 }
 
 #[cfg(test)]
@@ -120,7 +159,12 @@ mod tests {
 
     fn scope(namespace: &str, block: Option<&str>) -> DnsScope {
         let block = block.map(|block| block.parse().unwrap());
-        DnsScope { namespace: namespace.to_owned(), labels: Labels::default(), loopback_block: block }
+        DnsScope {
+            namespace: namespace.to_owned(),
+            labels: Labels::default(),
+            loopback_block: block,
+            cluster: None,
+        }
     }
 
     fn lines(scope: &DnsScope, snapshot: &Snapshot) -> Vec<String> {

@@ -8,18 +8,25 @@ use std::time::{Duration, Instant};
 use registry::source::consul::datacenter::DatacenterStatus;
 
 use crate::api::types::SourceRow;
+use crate::kubernetes::Clusters;
 
 /// Latest status of each source that this member follows. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct SourceReports {
     sources: Arc<Mutex<BTreeMap<String, (DatacenterStatus, Instant)>>>,
     folders: Arc<[PathBuf]>,
+    clusters: Clusters,
 }
 
 impl SourceReports {
     /// Adds the watched folders.
     pub(crate) fn with_folders(self, folders: &[PathBuf]) -> Self {
         Self { folders: folders.into(), ..self }
+    }
+
+    /// Adds the Kubernetes clusters.
+    pub(crate) fn with_clusters(self, clusters: Clusters) -> Self {
+        Self { clusters, ..self }
     }
 
     /// Stores the status of a datacenter at `now`.
@@ -54,7 +61,8 @@ impl SourceReports {
                 ..SourceRow::default()
             }
         });
-        consul.chain(folders).collect()
+        let clusters = self.clusters.reports().into_iter().map(|(_, reports)| reports.row(member));
+        consul.chain(folders).chain(clusters).collect()
     }
 }
 

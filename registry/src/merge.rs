@@ -3,16 +3,16 @@
 //! [`merge_host`] returns the [`Candidate`]s of a host, best first. There is at most one per namespace:
 //! several namespaces may declare the same host, and a client prefers that of its own namespace.
 //!
-//! Within a namespace, a Kubernetes service wins over a `ServiceEntry`, and otherwise the oldest declaration
-//! wins. Declarations without effect are reported as [`Conflict`]s.
+//! Within a namespace, a Kubernetes service comes first, and otherwise the oldest declaration. It determines
+//! ports and protocols. Differences and declarations without effect are reported as [`Conflict`]s.
 //!
-//! Sources of the same platform add to each other's endpoints. So do Consul and the mesh configuration,
-//! because a service may have instances in a catalog and on machines of the mesh. The oldest declaration then
-//! determines ports and protocols, and differences are reported as conflicts.
+//! Sources of the same platform add to each other's endpoints. So do Kubernetes, Consul and the mesh
+//! configuration, because a service may have instances in pods, in a catalog and on machines of the mesh.
 
 pub mod accessors;
 mod declaration;
 mod entry;
+mod kubernetes;
 mod protocol;
 mod settings;
 
@@ -21,7 +21,10 @@ use std::sync::Arc;
 
 pub use self::declaration::Conflict;
 use self::declaration::{Declaration, Family, can_join, join};
-pub use self::entry::{Workload, workload_of_entry, workload_of_registration, workloads};
+pub use self::entry::{
+    DEFAULT_CLUSTER, DRAINING_LABEL, NETWORK_LABEL, TLS_MODE_LABEL, WORKLOAD_NAME_LABEL, Workload,
+    locality_of_labels, workload_of_entry, workload_of_registration, workloads,
+};
 pub use self::settings::MeshSettings;
 use crate::host::{self, NameOwner};
 use crate::model::service::{Endpoint, Location, Service, SourceId, TlsMode};
@@ -59,36 +62,41 @@ pub fn merge_host(state: &State, settings: &MeshSettings, host: &str) -> Option<
 
     let mut chosen: Vec<Declaration> = Vec::new();
     for declaration in declarations {
-        let namespace = &declaration.service.namespace;
-        match chosen.iter_mut().find(|c| c.service.namespace == *namespace) {
+        match chosen.iter_mut().find(|c| c.service.namespace == declaration.service.namespace) {
             None => chosen.push(declaration),
-            Some(winner) if winner.family == declaration.family && winner.family != Family::Config => {
-                winner.endpoints.extend(declaration.endpoints);
-            }
-            Some(winner) if can_join(winner, &declaration) => {
-                let differences = join(winner, &declaration);
-                conflicts.extend(differences.into_iter().map(|reason| Conflict {
-                    host: host.to_owned(),
-                    namespace: namespace.clone(),
-                    declared_by: declaration.loser.clone(),
-                    reason,
-                }));
-            }
-            Some(winner) => conflicts.push(Conflict {
-                host: host.to_owned(),
-                namespace: namespace.clone(),
-                declared_by: declaration.loser,
-                reason: match winner.family {
-                    Family::Kubernetes => "a Kubernetes service with the same host takes precedence",
-                    Family::Consul | Family::File | Family::Config => "an older declaration takes precedence",
-                },
-            }),
+            Some(winner) => add(winner, declaration, &mut conflicts),
         }
+    }
+    if let Some(best) = chosen.first_mut() {
+        let consul_host = best.service.kubernetes.as_ref().and_then(|own| own.consul_host.as_deref());
+        let included = consul_host.map(|host| sources(state, settings, host)).unwrap_or_default();
+        for declaration in included.into_iter().filter(|declaration| declaration.family == Family::Consul) {
+            add(best, declaration, &mut conflicts);
+        }
+        kubernetes::add_selected_workloads(state, best);
     }
     let index = state.vip_index(host).unwrap_or_default();
     let candidates = chosen.into_iter().map(|d| shared(state, host, candidate(d, index, settings)));
     let candidates: Vec<_> = candidates.collect();
     (!candidates.is_empty()).then_some(Host { candidates, conflicts })
+}
+
+/// Adds a declaration to the one that takes precedence, and records what has no effect.
+fn add(winner: &mut Declaration, other: Declaration, conflicts: &mut Vec<Conflict>) {
+    let reasons = match winner.family {
+        Family::Kubernetes => kubernetes::join(winner, &other),
+        Family::Consul | Family::File if winner.family == other.family => {
+            return winner.endpoints.extend(other.endpoints);
+        }
+        Family::Consul | Family::File | Family::Config if can_join(winner, &other) => join(winner, &other),
+        Family::Consul | Family::File | Family::Config => vec!["an older declaration takes precedence"],
+    };
+    conflicts.extend(reasons.into_iter().map(|reason| Conflict {
+        host: winner.service.hostname.clone(),
+        namespace: winner.service.namespace.clone(),
+        declared_by: other.loser.clone(),
+        reason,
+    }));
 }
 
 fn rank<'a>(d: &'a Declaration, owner: NameOwner<'_>) -> (bool, bool, i64, &'a str, Family, &'a str) {
@@ -147,6 +155,9 @@ fn sources(state: &State, settings: &MeshSettings, host: &str) -> Vec<Declaratio
         let mut service = Service::clone(service);
         if service.export_to.is_empty() {
             service.export_to.clone_from(&settings.service_export_to);
+        }
+        if let (Some(kubernetes), SourceId::Kubernetes(cluster)) = (&mut service.kubernetes, source) {
+            kubernetes.clusters.insert(cluster.clone(), service.addresses.clone());
         }
         let endpoints = endpoints
             .get(source)

@@ -33,11 +33,11 @@ use crate::merge::accessors::Labels;
 use crate::merge::{self, MeshSettings};
 use crate::model::mesh::MeshConfig;
 use crate::model::security::{AuthorizationPolicy, PeerAuthentication, RequestAuthentication};
-use crate::model::service::{Endpoint, Service, ServicePort, SourceId};
+use crate::model::service::{Endpoint, Locality, Service, ServicePort, SourceId};
 use crate::model::telemetry::Telemetry;
 use crate::model::traffic::{Sidecar, VirtualService};
 use crate::state::history::History;
-use crate::state::{Changes, ObjectKey, Revision, State, WorkloadKey};
+use crate::state::{Changes, NodeKey, ObjectKey, Revision, State, WorkloadKey};
 
 pub use self::destination::MergedDestinationRule;
 pub use self::policy::PeerPolicy;
@@ -45,6 +45,9 @@ pub use self::routing::MESH_GATEWAY;
 pub use self::scope::EgressListener;
 pub use self::scoped::Typed;
 pub use crate::merge::{Candidate, Conflict, Workload};
+
+/// Maximum number of hosts in a chain of `ExternalName` services.
+const MAX_ALIAS_CHAIN: usize = 8;
 
 /// Immutable view of the mesh at one revision.
 #[derive(Debug, Clone)]
@@ -56,6 +59,7 @@ pub struct Snapshot {
     objects: ChunkedMap<ObjectKey, Arc<Object>>,
     history: History,
     jwks: ChunkedMap<String, Arc<str>>,
+    nodes: ChunkedMap<NodeKey, Locality>,
     services: Services,
     workloads: ChunkedMap<WorkloadKey, Arc<Workload>>,
     routing: Routing,
@@ -103,6 +107,7 @@ impl Snapshot {
             objects: state.objects().map(|(key, object)| (key.clone(), Arc::clone(object))).collect(),
             history: state.history().clone(),
             jwks: state.jwks().clone(),
+            nodes: state.nodes().clone(),
             services: Services::default(),
             workloads: ChunkedMap::default(),
             routing: Routing::build(state, &settings),
@@ -138,6 +143,7 @@ impl Snapshot {
         let mut next = Self::clone(previous);
         next.revision = state.revision();
         next.jwks = state.jwks().clone();
+        next.nodes = state.nodes().clone();
         if changes.is_empty() {
             next.history = state.history().clone();
             return next;
@@ -289,6 +295,14 @@ impl Snapshot {
     #[must_use]
     pub fn service(&self, host: &str, namespace: Option<&str>) -> Option<&Arc<Service>> {
         self.candidate(host, namespace).map(|candidate| &candidate.service)
+    }
+
+    /// Follows `ExternalName` services that clients in `namespace` see, and returns the host at the end.
+    #[must_use]
+    pub fn resolve_alias<'a>(&'a self, host: &'a str, namespace: &str) -> &'a str {
+        let target = |host: &&'a str| self.service(host, Some(namespace))?.external_name();
+        // The limit ends cycles.
+        std::iter::successors(Some(host), target).take(MAX_ALIAS_CHAIN).last().unwrap_or(host)
     }
 
     /// Like [`service`](Self::service), with endpoints and identities.
@@ -470,6 +484,30 @@ impl Snapshot {
         labels: &Labels,
     ) -> Vec<(Arc<Service>, ServicePort, u16)> {
         inbound::services(&self.services, namespace, addresses, labels)
+    }
+
+    /// Returns the locality of a Kubernetes node, if it has one.
+    #[must_use]
+    pub fn node_locality(&self, node: &NodeKey) -> Option<&Locality> {
+        self.nodes.get(node)
+    }
+
+    /// Returns an endpoint of any service for the pod with this name and address.
+    #[must_use]
+    pub fn pod_endpoint(
+        &self,
+        cluster: &str,
+        namespace: &str,
+        name: &str,
+        address: IpAddr,
+    ) -> Option<&Endpoint> {
+        let candidates = self.services.at_address(address).flat_map(|(_, host)| &host.candidates);
+        let mut endpoints = candidates.flat_map(|candidate| candidate.endpoints.iter());
+        endpoints.find(|e| {
+            e.cluster == cluster
+                && e.namespace == namespace
+                && e.labels.get(Endpoint::POD_LABEL).is_some_and(|pod| pod == name)
+        })
     }
 
     /// Workloads outside platforms, ordered by namespace and name.

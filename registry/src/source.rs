@@ -122,6 +122,7 @@ mod tests {
             export_to: Vec::new(),
             subject_alt_names: Vec::new(),
             traffic_distribution: TrafficDistribution::default(),
+            kubernetes: None,
             labels: BTreeMap::new(),
             created: 0,
             source: SourceId::Config,

@@ -12,6 +12,7 @@ pub mod changes;
 pub mod command;
 pub mod encode;
 pub mod history;
+mod kubernetes;
 mod past;
 mod store_key;
 mod stored;
@@ -23,15 +24,16 @@ use serde_json::Value;
 
 pub use self::changes::{Changes, CommandOutcome, ObjectOutcome, ObjectResult, Outcome};
 pub use self::command::{
-    Batch, Command, Delete, ObjectKey, Presence, Put, Registration, Revision, WorkloadKey,
+    Batch, Command, Delete, NodeKey, ObjectKey, Presence, Put, Registration, Revision, WorkloadKey,
 };
 use self::history::History;
 pub use self::history::{PastConfig, PastError};
+use self::kubernetes::KubernetesIndex;
 pub use self::stored::{DecodeError, StoredCommand};
 use self::vip::VipTable;
 use crate::chunked_map::ChunkedMap;
 use crate::config::{Kind, Object};
-use crate::model::service::{Endpoint, Hostname, Service, SourceId};
+use crate::model::service::{Endpoint, Hostname, Locality, Service, SourceId};
 
 /// Replicated state of the mesh. Cloning is cheap, and a change to a clone copies only what it modifies.
 #[derive(Debug, Clone, Default)]
@@ -44,11 +46,15 @@ pub struct State {
     vips: VipTable,
     mesh: Option<Arc<Value>>,
     jwks: ChunkedMap<String, Arc<str>>,
+    /// Kubernetes nodes that have a locality.
+    nodes: ChunkedMap<NodeKey, Locality>,
     history: History,
     /// Index of the `ServiceEntry` objects by the hosts that they declare. Derived from `objects`.
     entries_by_host: ChunkedMap<(Hostname, ObjectKey), ()>,
     /// Index of the `ServiceEntry` objects with a workload selector. Derived from `objects`.
     entries_with_selector: ChunkedMap<ObjectKey, ()>,
+    /// Derived from `services`.
+    kubernetes_index: KubernetesIndex,
 }
 
 impl State {
@@ -151,6 +157,12 @@ impl State {
     #[must_use]
     pub fn jwks(&self) -> &ChunkedMap<String, Arc<str>> {
         &self.jwks
+    }
+
+    /// Localities of Kubernetes nodes.
+    #[must_use]
+    pub fn nodes(&self) -> &ChunkedMap<NodeKey, Locality> {
+        &self.nodes
     }
 
     /// `ServiceEntry` objects that declare `host`, ordered by key.

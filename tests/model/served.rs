@@ -16,7 +16,7 @@ use xds::resources::ResourceType;
 use xds::translate::{endpoints, translate, visible_hosts};
 
 /// Returns sidecars on both sides of the calls in `world.yaml`: our proxy, a stock Envoy, a proxy without
-/// capture, one in another namespace, and one that no selector matches.
+/// capture, one in another namespace, and one in another cluster that no selector matches.
 pub(crate) fn proxies() -> Vec<Proxy> {
     let node = |address: &str, namespace: &str, app: &str, more: Value| {
         let mut metadata = json!({"NAMESPACE": namespace, "LABELS": {"app": app, "version": "v1"}});
@@ -30,8 +30,8 @@ pub(crate) fn proxies() -> Vec<Proxy> {
         node("10.0.0.1", "shop", "web", ours.clone()),
         node("10.0.0.1", "shop", "web", json!({})),
         node("10.0.0.1", "shop", "web", explicit),
-        node("10.0.1.1", "bank", "pay", ours.clone()),
-        node("10.0.7.1", "shop", "other", ours),
+        node("10.0.1.1", "bank", "pay", ours),
+        node("10.0.7.1", "shop", "other", json!({"PROXY_KIND": "istio-proxy", "CLUSTER_ID": "east"})),
     ]
     .iter()
     .map(|node| {

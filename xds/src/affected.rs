@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use registry::config::{Kind, Object, Spec};
-use registry::model::service::{Hostname, Resolution, Service};
+use registry::model::service::{Endpoint, Hostname, Resolution, Service};
+use registry::model::traffic::TrafficPolicy;
 use registry::snapshot::{Candidate, Snapshot};
-use registry::state::{Changes, ObjectKey};
+use registry::state::{Changes, NodeKey, ObjectKey};
 
 use crate::proxy::Proxy;
 
@@ -73,7 +74,8 @@ struct HostImpact {
     endpoints_only: bool,
     /// Namespaces that see the host or saw it before.
     visible_in: Scope,
-    /// Addresses of its endpoints, before and after. For the proxies there, the host is an inbound service.
+    /// Addresses of the endpoints, before and after, whose proxies are affected because the host is their
+    /// inbound service.
     addresses: BTreeSet<String>,
 }
 
@@ -82,20 +84,22 @@ struct HostImpact {
 pub struct Impact {
     full: Scope,
     hosts: BTreeMap<Hostname, HostImpact>,
+    nodes: BTreeSet<NodeKey>,
 }
 
 impl Impact {
     /// Returns the effect of `changes`, which led from `old` to `new`.
     #[must_use]
     pub fn of(changes: &Changes, old: &Snapshot, new: &Snapshot) -> Self {
-        let mut impact = Self::default();
+        let mut impact = Self { nodes: changes.nodes.clone(), ..Self::default() };
         impact.full.everywhere = changes.mesh;
         for key in &changes.objects {
             let versions = [old, new].map(|snapshot| snapshot.object(key));
             impact.add_object(key, versions, new.root_namespace());
         }
+        let is_zone_aware = !changes.hosts.is_empty() && has_zone_aware_routing(new);
         for host in &changes.hosts {
-            impact.hosts.insert(host.clone(), HostImpact::of(host, old, new));
+            impact.hosts.insert(host.clone(), HostImpact::of(host, old, new, is_zone_aware));
         }
         impact
     }
@@ -104,7 +108,9 @@ impl Impact {
     /// endpoints it has some.
     #[must_use]
     pub fn for_proxy(&self, proxy: &Proxy, hosts: &BTreeSet<Hostname>) -> Affected {
-        if self.full.has(&proxy.namespace) {
+        let has_moved =
+            !self.nodes.is_empty() && proxy.kubernetes_node().is_some_and(|node| self.nodes.contains(&node));
+        if has_moved || self.full.has(&proxy.namespace) {
             return Affected::Full;
         }
         let own: Vec<String> = match self.hosts.is_empty() {
@@ -161,16 +167,37 @@ fn exported_to(object: &Object) -> &[String] {
 }
 
 impl HostImpact {
-    fn of(host: &str, old: &Snapshot, new: &Snapshot) -> Self {
-        let candidates = || old.candidates(host).iter().chain(new.candidates(host));
-        let mut impact = Self { endpoints_only: new.same_service(old, host), ..Self::default() };
-        for Candidate { service, endpoints, .. } in candidates() {
-            impact.endpoints_only &= uses_eds(service);
-            impact.visible_in.export(&service.namespace, &service.export_to);
-            impact.addresses.extend(endpoints.iter().map(|endpoint| endpoint.address.clone()));
+    fn of(host: &str, old: &Snapshot, new: &Snapshot, is_zone_aware: bool) -> Self {
+        let is_same_service = new.same_service(old, host);
+        let mut impact = Self { endpoints_only: is_same_service, ..Self::default() };
+        for (own, other) in [(old, new), (new, old)] {
+            for Candidate { service, endpoints, .. } in own.candidates(host) {
+                impact.endpoints_only &= uses_eds(service);
+                impact.visible_in.export(&service.namespace, &service.export_to);
+                // With zone-aware routing, the clusters of a proxy depend on all endpoints of its own service.
+                let unaffected: &[Endpoint] =
+                    if is_same_service && !is_zone_aware { other.endpoints_of(service) } else { &[] };
+                let affected =
+                    endpoints.iter().filter(|endpoint| unaffected.binary_search(endpoint).is_err());
+                impact.addresses.extend(affected.map(|endpoint| endpoint.address.clone()));
+            }
         }
         impact
     }
+}
+
+/// Returns whether the mesh or any `DestinationRule` has settings for zone-aware routing.
+fn has_zone_aware_routing(snapshot: &Snapshot) -> bool {
+    let in_policy = |policy: &TrafficPolicy| {
+        let of_ports = policy.port_level_settings.iter().filter_map(|port| port.load_balancer.as_ref());
+        policy.load_balancer.iter().chain(of_ports).any(|lb| lb.zone_aware_lb_setting.is_some())
+    };
+    let in_rule = |object: &Arc<Object>| {
+        let Spec::DestinationRule(rule) = &*object.spec else { return false };
+        let of_subsets = rule.subsets.iter().filter_map(|subset| subset.traffic_policy.as_ref());
+        rule.traffic_policy.iter().chain(of_subsets).any(in_policy)
+    };
+    snapshot.mesh().zone_aware_lb_setting.is_some() || snapshot.objects_of(Kind::DestinationRule).any(in_rule)
 }
 
 /// Returns whether the clusters of a service use EDS. The endpoints of DNS services are part of the cluster.
@@ -186,15 +213,15 @@ mod tests {
     use super::*;
     use registry::state::{Batch, Revision, State};
 
-    /// Zone-aware routing depends on these endpoints in all clusters of the proxy.
-    #[test]
-    fn endpoints_of_its_own_service_affect_all_resources_of_a_proxy() {
+    /// Adds the endpoint 10.0.0.2 to a service, and returns the effect on the proxies at 10.0.0.1, 10.0.0.2 and
+    /// outside the service.
+    fn effects_of_a_new_endpoint(other_objects: &str) -> [Affected; 3] {
         let mut state = State::default();
         let mut with = |revision, endpoints: &str| {
             let yaml = format!(
                 "apiVersion: networking.istio.io/v1\nkind: ServiceEntry\nmetadata: {{name: own, namespace: a}}\n\
                  spec: {{hosts: [own.example.com], resolution: STATIC, endpoints: [{endpoints}], \
-                 ports: [{{number: 80, name: http, protocol: HTTP}}]}}\n"
+                 ports: [{{number: 80, name: http, protocol: HTTP}}]}}\n{other_objects}"
             );
             let (objects, _) = registry::config::parse("test.yaml", &yaml).unwrap();
             let (changes, _) = state.apply(Revision(revision), &Batch::put_objects(1, "test", objects));
@@ -203,12 +230,19 @@ mod tests {
         let (_, old) = with(1, "{address: 10.0.0.1}");
         let (changes, new) = with(2, "{address: 10.0.0.1}, {address: 10.0.0.2}");
         let impact = Impact::of(&changes, &old, &new);
-        let on = |address: &str| {
+        ["10.0.0.1", "10.0.0.2", "10.0.0.9"].map(|address| {
             let node = serde_json::json!({"id": format!("sidecar~{address}~app.a~a.svc.cluster.local")});
             let proxy = Proxy::from_node(&wire::json::message_from_json(&node).unwrap(), None).unwrap();
             impact.for_proxy(&proxy, &["own.example.com".to_owned()].into())
-        };
-        assert_eq!(on("10.0.0.1"), Affected::Full);
-        assert_eq!(on("10.0.0.9"), Affected::Endpoints(["own.example.com".to_owned()].into()));
+        })
+    }
+
+    #[test]
+    fn a_new_endpoint_affects_all_resources_of_its_peers_only_with_zone_aware_routing() {
+        let endpoints = || Affected::Endpoints(["own.example.com".to_owned()].into());
+        assert_eq!(effects_of_a_new_endpoint(""), [endpoints(), Affected::Full, endpoints()]);
+        let rule = "---\n{apiVersion: networking.istio.io/v1, kind: DestinationRule, metadata: {name: r}, \
+                    spec: {host: b.example.com, trafficPolicy: {loadBalancer: {zoneAwareLbSetting: {enabled: true}}}}}";
+        assert_eq!(effects_of_a_new_endpoint(rule), [Affected::Full, Affected::Full, endpoints()]);
     }
 }

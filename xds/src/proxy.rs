@@ -1,5 +1,6 @@
 //! A connected proxy: the properties on which its resources depend.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -7,10 +8,10 @@ use ca::identity::SpiffeId;
 use envoy_types::pb::envoy::config::core::v3::{self as core, Node};
 use envoy_types::pb::google::protobuf::{Struct, value};
 use ipnet::Ipv4Net;
-use registry::model::service::Locality;
-
-/// Cluster id of a proxy that does not send one.
-const DEFAULT_CLUSTER: &str = "default";
+use registry::merge::{DEFAULT_CLUSTER, locality_of_labels};
+use registry::model::service::{Endpoint, Locality};
+use registry::snapshot::Snapshot;
+use registry::state::NodeKey;
 
 /// Interception of the application's traffic (node metadata `INTERCEPTION_MODE`).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -142,11 +143,16 @@ impl Proxy {
         let role = Role::new(id.node_type, &metadata)?;
         let namespace = metadata.text("NAMESPACE").unwrap_or(id.namespace).to_owned();
         let addresses = addresses(&metadata, id.address)?;
-        let labels = metadata.strings("LABELS");
+        let name = metadata.text("NAME").unwrap_or(id.name).to_owned();
+        let mut labels = metadata.strings("LABELS");
+        if let Some(node) = metadata.text("NODE_NAME") {
+            labels.insert(Endpoint::NODE_LABEL.to_owned(), node.to_owned());
+            labels.insert(Endpoint::POD_LABEL.to_owned(), name.clone());
+        }
         Ok(Self {
             role,
             id: node.id.clone(),
-            name: metadata.text("NAME").unwrap_or(id.name).to_owned(),
+            name,
             workload: metadata.text("WORKLOAD_NAME").unwrap_or(id.name).to_owned(),
             namespace,
             service_account: service_account(&metadata, identity.as_ref()),
@@ -159,6 +165,31 @@ impl Proxy {
             native: metadata.text("PROXY_KIND") == Some("istio-proxy"),
             http10: metadata.text("HTTP10").map(is_on),
         })
+    }
+
+    /// Returns the Kubernetes node of a proxy in a pod.
+    #[must_use]
+    pub fn kubernetes_node(&self) -> Option<NodeKey> {
+        let name = self.labels.get(Endpoint::NODE_LABEL)?.clone();
+        Some(NodeKey { cluster: self.cluster.clone(), name })
+    }
+
+    /// Completes a proxy in a pod from the registry. The proxy does not know the locality of its node, and
+    /// its metadata has the labels from the time when it started.
+    pub(crate) fn with_pod_details(&self, snapshot: &Snapshot) -> Cow<'_, Self> {
+        let Some(node) = self.kubernetes_node() else { return Cow::Borrowed(self) };
+        let mut proxy = self.clone();
+        let endpoint =
+            |address: &IpAddr| snapshot.pod_endpoint(&self.cluster, &self.namespace, &self.name, *address);
+        if let Some(endpoint) = self.addresses.iter().find_map(endpoint) {
+            proxy.labels.clone_from(&endpoint.labels);
+            proxy.network.clone_from(&endpoint.network);
+        }
+        if proxy.locality == Locality::default() {
+            let of_node = || snapshot.node_locality(&node).cloned();
+            proxy.locality = locality_of_labels(&proxy.labels).or_else(of_node).unwrap_or_default();
+        }
+        Cow::Owned(proxy)
     }
 }
 

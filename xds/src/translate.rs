@@ -43,6 +43,7 @@ use crate::resources::{Resource, ResourceType, Resources};
 /// Returns the resources that `proxy` should have at this snapshot.
 #[must_use]
 pub fn translate(snapshot: &Snapshot, proxy: &Proxy) -> Resources {
+    let proxy = &proxy.with_pod_details(snapshot);
     let view = ProxyView::new(snapshot, proxy);
     match &proxy.role {
         Role::Sidecar(settings) => sidecar(&view, settings),
@@ -52,13 +53,14 @@ pub fn translate(snapshot: &Snapshot, proxy: &Proxy) -> Resources {
 /// Returns the endpoints of these hosts for their clusters, as far as `proxy` sees the hosts.
 #[must_use]
 pub fn endpoints(snapshot: &Snapshot, proxy: &Proxy, hosts: &BTreeSet<Hostname>) -> Vec<Arc<Resource>> {
+    let proxy = &proxy.with_pod_details(snapshot);
     load_assignments(&ProxyView::for_hosts(snapshot, proxy, hosts)).collect()
 }
 
 /// Returns the hosts of which `proxy` has clusters. Changes of other hosts do not affect it.
 #[must_use]
 pub fn visible_hosts(snapshot: &Snapshot, proxy: &Proxy) -> BTreeSet<Hostname> {
-    let services = snapshot.services_for(&proxy.namespace, &proxy.labels);
+    let services = snapshot.services_for(&proxy.namespace, &proxy.with_pod_details(snapshot).labels);
     services.iter().map(|service| service.hostname.clone()).collect()
 }
 

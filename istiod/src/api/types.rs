@@ -253,7 +253,7 @@ pub struct ServiceRow {
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceRow {
-    /// Name of the source: `consul/DATACENTER` or `file/FOLDER`.
+    /// Name of the source: `kubernetes/CLUSTER`, `consul/DATACENTER` or `file/FOLDER`.
     pub name: String,
     /// State of the source: `synced`; `reading` until all services were read once; `failing` while it does
     /// not answer; `frozen` while its token does not give access to all services; or `holding` while services

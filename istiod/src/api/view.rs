@@ -167,8 +167,11 @@ pub(super) fn merge_wait_reply(
 
 pub(super) fn service_row(snapshot: &Snapshot, service: &Service) -> ServiceRow {
     let endpoints = snapshot.endpoints_of(service);
-    let addresses =
-        xds::translate::names::service_addresses(service).iter().map(|net| net.addr().to_string()).collect();
+    let cluster = if let SourceId::Kubernetes(cluster) = &service.source { cluster.as_str() } else { "" };
+    let addresses = xds::translate::names::service_addresses(service, cluster)
+        .iter()
+        .map(|net| net.addr().to_string())
+        .collect();
     ServiceRow {
         hostname: service.hostname.clone(),
         namespace: service.namespace.clone(),

@@ -8,12 +8,17 @@ use registry::config::yaml;
 
 use super::reference::SETTINGS;
 
+/// Sections that are lists of maps of settings.
+const LISTS: [&str; 1] = ["sources.kubernetes"];
+
 /// Location, setting and message of a mistake.
 type Mistake = (Location, String, String);
 
 /// Settings of a file.
 pub(super) struct Reader {
     document: Option<Node>,
+    /// Name of the list of which the document is an item; empty for a whole file.
+    list: &'static str,
     mistakes: Vec<Mistake>,
 }
 
@@ -21,7 +26,7 @@ impl Reader {
     /// Parses a text and records unknown settings. An empty text has no settings.
     pub(super) fn new(text: &str) -> Self {
         let (documents, errors) = yaml::read(text);
-        let mut reader = Self { document: None, mistakes: Vec::new() };
+        let mut reader = Self { document: None, list: "", mistakes: Vec::new() };
         for error in errors {
             reader.mistake(error.at, "", error.message);
         }
@@ -52,7 +57,8 @@ impl Reader {
 
     /// Records a mistake at the location of a setting.
     pub(super) fn report(&mut self, name: &str, message: String) {
-        let at = self.find(name).map_or_else(Location::default, |node| node.at);
+        let item = self.document.as_ref().filter(|_| !self.list.is_empty());
+        let at = self.find(name).or(item).map_or_else(Location::default, |node| node.at);
         self.mistake(at, name, message);
     }
 
@@ -106,6 +112,25 @@ impl Reader {
         values
     }
 
+    /// Reads each item of a section that is a list. `read` uses the full names of the settings.
+    pub(super) fn take_items<T>(
+        &mut self,
+        list: &'static str,
+        mut read: impl FnMut(&mut Self) -> T,
+    ) -> Vec<T> {
+        let Some(Content::List(items)) = self.find(list).map(|node| node.content.clone()) else {
+            return Vec::new();
+        };
+        let maps = items.into_iter().filter(|item| matches!(item.content, Content::Map(_)));
+        maps.map(|item| {
+            let mut reader = Self { document: Some(item), list, mistakes: Vec::new() };
+            let value = read(&mut reader);
+            self.mistakes.append(&mut reader.mistakes);
+            value
+        })
+        .collect()
+    }
+
     /// Returns whether the file has a setting.
     pub(super) fn has(&self, name: &str) -> bool {
         self.find(name).is_some()
@@ -113,6 +138,7 @@ impl Reader {
 
     fn find(&self, name: &str) -> Option<&Node> {
         let document = self.document.as_ref()?;
+        let name = name.strip_prefix(self.list)?.trim_start_matches('.');
         name.split('.').try_fold(document, |node, part| node.get(part))
     }
 
@@ -130,8 +156,16 @@ impl Reader {
                 if section.is_empty() { entry.key.clone() } else { format!("{section}.{}", entry.key) };
             let prefix = format!("{name}.");
             if SETTINGS.iter().any(|setting| setting.name.starts_with(&prefix)) {
-                if !entry.value.is_null() {
-                    self.refuse_unknown(&entry.value, &name);
+                match (&entry.value.content, LISTS.contains(&name.as_str())) {
+                    (Content::Null, _) => {}
+                    (_, false) => self.refuse_unknown(&entry.value, &name),
+                    (Content::List(items), true) => {
+                        items.iter().for_each(|item| self.refuse_unknown(item, &name))
+                    }
+                    (_, true) => {
+                        let message = format!("must be a list, this is {}", entry.value.describe());
+                        self.mistake(entry.value.at, &name, message);
+                    }
                 }
             } else if !SETTINGS.iter().any(|setting| setting.name == name) {
                 self.mistake(entry.at, &name, unknown_setting(section, &entry.key));

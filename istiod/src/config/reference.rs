@@ -174,6 +174,47 @@ pub const SETTINGS: &[Setting] = &[
         "file with the ACL token for writing; sources.consul.tokenFile by default",
     ),
     setting(
+        "sources.kubernetes.name",
+        "",
+        "cluster ID; sources.kubernetes is a list of clusters. Kubernetes by default",
+    ),
+    setting(
+        "sources.kubernetes.kubeconfig",
+        "",
+        "file with the address of the API server and credentials; by default those of the member's own pod",
+    ),
+    setting("sources.kubernetes.context", "", "context in the kubeconfig; its current context by default"),
+    setting(
+        "sources.kubernetes.network",
+        "",
+        "network of the pods; by default the label topology.istio.io/network of the namespace of the mesh",
+    ),
+    setting(
+        "sources.kubernetes.domain",
+        "",
+        "DNS domain of the cluster, an alias for cluster.local in requests; cluster.local by default",
+    ),
+    setting(
+        "sources.kubernetes.namespace",
+        "",
+        "namespace with the ConfigMaps and Secrets of the mesh; istio-system by default",
+    ),
+    setting(
+        "sources.kubernetes.revision",
+        "",
+        "value of the label istio.io/rev that selects this control plane; default by default",
+    ),
+    setting(
+        "sources.kubernetes.config",
+        "",
+        "whether custom resources, MeshConfig and remote secrets are read from the cluster; by default only from the first",
+    ),
+    setting(
+        "sources.kubernetes.hold",
+        "",
+        "time for which services stay in the mesh after many have vanished at once; 5m by default",
+    ),
+    setting(
         "jwks.refresh",
         "10s",
         "longest time between two fetches of the keys that RequestAuthentication objects refer to",

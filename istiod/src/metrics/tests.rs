@@ -16,6 +16,7 @@ fn exposed() -> String {
     let mut registry = Registry::default();
     let metrics = Metrics::registered(&mut registry);
     metrics.sources.add_datacenter("dc1");
+    metrics.kubernetes.show("east", &Default::default());
     metrics.liveness.show(LeaseCounts::default());
     let label = TypeLabel::new("cds");
     for family in [&metrics.xds.pushes, &metrics.xds.triggers, &metrics.xds.inbound] {

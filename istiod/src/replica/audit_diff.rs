@@ -87,6 +87,8 @@ fn batch_targets(batch: &Batch) -> Vec<AuditTarget> {
                 targets.push(AuditTarget::History)
             }
             Change::PutService { .. }
+            | Change::SetCreationTime { .. }
+            | Change::SetNodeLocality { .. }
             | Change::RemoveService { .. }
             | Change::ReplaceEndpoints { .. }
             | Change::RegisterWorkload { .. }

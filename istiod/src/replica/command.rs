@@ -19,7 +19,8 @@ use crate::raft::wire::{self, JoinCommand, MeshCommand};
 /// - Version 3 added revoked nodes, and the presence of agents.
 /// - Version 4 added the reason why a workload is not healthy, and address ranges of join tokens.
 /// - Version 5 added the nodes that hold certificates, and the fetched keys of token issuers.
-pub const VERSION: u32 = 5;
+/// - Version 6 added Kubernetes services and nodes, and creation times from sources.
+pub const VERSION: u32 = 6;
 
 /// First version with the reason why a workload is not healthy.
 pub(crate) const HEALTH_REASONS_VERSION: u32 = 4;
@@ -28,6 +29,8 @@ pub(crate) const NODE_RECORDS_VERSION: u32 = 5;
 
 /// First version with JSON Web Key Sets.
 pub(crate) const KEY_SETS_VERSION: u32 = 5;
+/// First version with Kubernetes services and nodes.
+pub(crate) const KUBERNETES_VERSION: u32 = 6;
 
 /// Command of a log entry.
 #[derive(Debug, Clone, PartialEq)]
@@ -83,6 +86,8 @@ impl Command {
         match self {
             Self::Registry(batch) | Self::Join { register: batch, .. } => {
                 let version = |change: &Change| match change {
+                    Change::SetCreationTime { .. } | Change::SetNodeLocality { .. } => KUBERNETES_VERSION,
+                    Change::PutService { service } if service.kubernetes.is_some() => KUBERNETES_VERSION,
                     Change::PutJwks { .. } | Change::RemoveJwks { .. } => KEY_SETS_VERSION,
                     Change::WorkloadHealth { reason, .. } if !reason.is_empty() => HEALTH_REASONS_VERSION,
                     Change::RegisterWorkload { registration } if !registration.reason.is_empty() => {

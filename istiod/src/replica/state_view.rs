@@ -6,7 +6,7 @@ use ca::state::CaState;
 use prost::Message as _;
 use registry::state::{Batch, Presence, Revision, State};
 
-use super::command::{KEY_SETS_VERSION, NODE_RECORDS_VERSION, VERSION, newer_version};
+use super::command::{KEY_SETS_VERSION, KUBERNETES_VERSION, NODE_RECORDS_VERSION, VERSION, newer_version};
 use super::part::{PartError, from_wire, to_wire};
 use crate::access::AccessState;
 use crate::audit::AuditState;
@@ -43,7 +43,10 @@ impl StateView {
         let needs_version_3 = !self.ca.revoked().is_empty() || !all_heard;
         let fits_version_1 = cluster.is_none() && access.is_none() && audit.is_none();
         let has_bound_tokens = self.ca.tokens().any(|token| !token.cidrs.is_empty());
+        let has_kubernetes = !self.registry.nodes().is_empty()
+            || self.registry.services().any(|(.., service)| service.kubernetes.is_some());
         let version = match (has_reasons || has_bound_tokens, needs_version_3, fits_version_1) {
+            _ if has_kubernetes => KUBERNETES_VERSION,
             _ if !self.registry.jwks().is_empty() => KEY_SETS_VERSION,
             _ if !self.ca.nodes().is_empty() => NODE_RECORDS_VERSION,
             (true, _, _) => 4,

@@ -15,7 +15,10 @@ use istiod::publish::Publisher;
 use istiod::raft::machine::{Halt, StateMachine as _};
 use istiod::replica::command::VERSION;
 use istiod::replica::{Command, MeshStateMachine, Outcome};
-use registry::state::{Batch, Command as Change, Presence, State, StoredCommand, WorkloadKey};
+use registry::model::service::Locality;
+use registry::state::{
+    Batch, Command as Change, NodeKey, ObjectKey, Presence, State, StoredCommand, WorkloadKey,
+};
 
 use crate::mesh::{ROUTE, batch, origin, registration, unhex};
 use crate::toy::now;
@@ -204,6 +207,31 @@ fn version_5() -> Vec<(Command, Option<Origin>)> {
     ]
 }
 
+/// Returns every kind of command that version 6 added.
+fn version_6() -> Vec<(Command, Option<Origin>)> {
+    let node = |name: &str, locality: &str| Change::SetNodeLocality {
+        key: NodeKey { cluster: text("east"), name: text(name) },
+        locality: Locality::parse(locality),
+    };
+    let service = serde_json::json!({"version": 1, "time_ms": 0, "commands": [{"put_service": {
+        "hostname": "pay.shop.svc.cluster.local", "name": "pay", "namespace": "shop", "addresses": ["10.0.0.1"],
+        "ports": [{"name": "http", "number": 80, "protocol": "http"}], "resolution": "static", "external": false,
+        "export_to": [], "created": 1_700_000_000, "source": {"kubernetes": "east"},
+        "kubernetes": {"selector": {"app": "pay"}, "target_port_names": {"http": "web"},
+            "external_name": "a.example", "aliases": ["pay.shop.svc.corp"], "consul_host": "pay.service.consul",
+            "no_consul_export": true, "node_local": true, "dual_stack": true,
+            "traffic_distribution": "prefer_same_zone"},
+    }}]});
+    let service = StoredCommand::decode(service.to_string().as_bytes()).expect("decodes");
+    let mut route = batch(ROUTE, 1_800_000_000_000).commands;
+    let Some(Change::Change { puts, .. }) = route.first() else { unreachable!("{route:?}") };
+    let key = ObjectKey::of(&puts.first().expect("has an object").object);
+    route.push(Change::SetCreationTime { key, created: 1_700_000_000 });
+    [vec![node("a", "eu/a"), node("b", "eu/b/1")], vec![node("a", "")], service.commands, route]
+        .map(|changes| (registry(changes), None))
+        .into()
+}
+
 /// Returns every kind of command that a version added.
 fn commands_of(version: u32) -> Vec<(Command, Option<Origin>)> {
     match version {
@@ -211,7 +239,8 @@ fn commands_of(version: u32) -> Vec<(Command, Option<Origin>)> {
         2 => version_2(),
         3 => version_3(),
         4 => version_4(),
-        _ => version_5(),
+        5 => version_5(),
+        _ => version_6(),
     }
 }
 
@@ -224,8 +253,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Recorded log with the hash of the state that it made when it was recorded. Never record a released version
-/// again.
+/// Recorded log with the hash of the state that it made when it was recorded. `UPDATE=1` records a version
+/// that has no file yet.
 struct Recorded {
     commands: Vec<Vec<u8>>,
     state: String,
@@ -235,7 +264,7 @@ impl Recorded {
     fn of(version: u32) -> Self {
         let path =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/raft/recorded/version-{version}.hex"));
-        if std::env::vars_os().any(|(name, _)| name == "UPDATE") {
+        if !path.exists() && std::env::vars_os().any(|(name, _)| name == "UPDATE") {
             let commands: Vec<Vec<u8>> = commands_of(version).iter().map(encoded).collect();
             let earlier: Vec<_> = (1..version).flat_map(|earlier| Self::of(earlier).commands).collect();
             let (state, _) = replay(&[earlier, commands.clone()].concat(), None);
@@ -354,7 +383,7 @@ fn recorded_commands_keep_their_encoding() {
 #[test]
 fn a_command_of_the_next_version_halts_every_member_at_the_same_entry() {
     let log: Vec<_> = (1..=VERSION).flat_map(|version| Recorded::of(version).commands).collect();
-    let next = unhex("0806120178");
+    let next = unhex("0807120178");
     let mut messages = BTreeSet::new();
     for restart in [None, Some(StateSource::Snapshot), Some(StateSource::Store)] {
         let mut member = Member::new();
@@ -379,7 +408,7 @@ fn a_command_of_the_next_version_halts_every_member_at_the_same_entry() {
     let messages: Vec<String> = messages.into_iter().collect();
     let [message] = messages.as_slice() else { panic!("{messages:?}") };
     let entry = format!("entry {}", log.len() + 1);
-    for part in [entry.as_str(), "version 6", "up to 5", "upgrade this member"] {
+    for part in [entry.as_str(), "version 7", "up to 6", "upgrade this member"] {
         assert!(message.contains(part), "{part:?} is not in {message}");
     }
 }

@@ -7,7 +7,7 @@ mod checker;
 mod destination_rule;
 mod extension;
 mod gateway;
-pub(crate) mod grammar;
+pub mod grammar;
 mod hosts;
 mod mesh;
 mod policy;

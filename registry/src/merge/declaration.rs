@@ -45,16 +45,16 @@ pub struct Conflict {
     pub reason: &'static str,
 }
 
-/// Returns true if both declare a service inside the mesh with static endpoints, at least one is from Consul,
-/// and none is from Kubernetes.
+impl Declaration {
+    /// Returns true for a service inside the mesh with static endpoints.
+    pub(super) fn is_static(&self) -> bool {
+        self.service.resolution == Resolution::Static && self.service.location == Location::Internal
+    }
+}
+
+/// Returns true if both are static services inside the mesh, and at least one is from Consul.
 pub(super) fn can_join(winner: &Declaration, other: &Declaration) -> bool {
-    let is_consul = |declaration: &Declaration| declaration.family == Family::Consul;
-    let has_kubernetes = [winner, other].iter().any(|declaration| declaration.family == Family::Kubernetes);
-    let is_static = |declaration: &Declaration| {
-        declaration.service.resolution == Resolution::Static
-            && declaration.service.location == Location::Internal
-    };
-    (is_consul(winner) || is_consul(other)) && !has_kubernetes && is_static(winner) && is_static(other)
+    [winner.family, other.family].contains(&Family::Consul) && winner.is_static() && other.is_static()
 }
 
 /// Adds the endpoints of `other` to `winner`, whose ports are kept. Returns the differences.
@@ -93,7 +93,11 @@ pub(super) fn join(winner: &mut Declaration, other: &Declaration) -> Vec<&'stati
 
 /// Returns the port of `other` that corresponds to `port`: by number, then by name, then because both
 /// services have only one.
-fn matching_port<'a>(port: &ServicePort, winner: &Service, other: &'a Service) -> Option<&'a ServicePort> {
+pub(super) fn matching_port<'a>(
+    port: &ServicePort,
+    winner: &Service,
+    other: &'a Service,
+) -> Option<&'a ServicePort> {
     let by_number = other.ports.iter().find(|other_port| other_port.number == port.number);
     let by_name = || other.ports.iter().find(|other_port| other_port.name == port.name);
     let only = || other.ports.first().filter(|_| winner.ports.len() == 1 && other.ports.len() == 1);
@@ -101,7 +105,7 @@ fn matching_port<'a>(port: &ServicePort, winner: &Service, other: &'a Service) -
 }
 
 /// Converts the ports of an endpoint to the port names of the winner.
-fn convert_ports(endpoint: &Endpoint, pairs: &[(&ServicePort, &ServicePort)]) -> Endpoint {
+pub(super) fn convert_ports(endpoint: &Endpoint, pairs: &[(&ServicePort, &ServicePort)]) -> Endpoint {
     let mut converted = endpoint.clone();
     converted.weight = converted.weight.max(1);
     converted.ports.clear();

@@ -16,17 +16,17 @@ use crate::model::workload::WorkloadEntry;
 use crate::state::{ObjectKey, Registration, State, WorkloadKey};
 
 /// Cluster ID of workloads that are not part of a platform's cluster.
-const DEFAULT_CLUSTER: &str = "default";
+pub const DEFAULT_CLUSTER: &str = "default";
 /// Overrides the use of mTLS by an endpoint.
-const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
-/// Overrides the locality. Its parts are separated by dots, because label values cannot contain slashes.
-const LOCALITY_LABEL: &str = "istio-locality";
+pub const TLS_MODE_LABEL: &str = "security.istio.io/tlsMode";
+/// Labels that override the locality. Its parts are separated by dots, because label values cannot contain slashes.
+const LOCALITY_LABELS: [&str; 2] = ["istio-locality", "topology.istio.io/locality"];
 /// Network of workloads that do not specify one.
-const NETWORK_LABEL: &str = "topology.istio.io/network";
+pub const NETWORK_LABEL: &str = "topology.istio.io/network";
 /// Marks a workload that finishes existing requests and receives no new ones.
-const DRAINING_LABEL: &str = "istio.io/draining";
+pub const DRAINING_LABEL: &str = "istio.io/draining";
 /// Name of the workload, used for telemetry.
-const WORKLOAD_NAME_LABEL: &str = "service.istio.io/workload-name";
+pub const WORKLOAD_NAME_LABEL: &str = "service.istio.io/workload-name";
 
 /// A workload outside any platform, from a `WorkloadEntry` or registered by its agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +118,14 @@ fn locality(declared: &str, labels: &Labels) -> Locality {
     if !declared.is_empty() {
         return Locality::parse(declared);
     }
-    labels.get(LOCALITY_LABEL).map(|text| Locality::parse(&text.replace('.', "/"))).unwrap_or_default()
+    locality_of_labels(labels).unwrap_or_default()
+}
+
+/// Returns the locality that the labels of a workload override.
+#[must_use]
+pub fn locality_of_labels(labels: &Labels) -> Option<Locality> {
+    let text = LOCALITY_LABELS.iter().find_map(|label| labels.get(*label))?;
+    Some(Locality::parse(&text.replace('.', "/")))
 }
 
 fn network(declared: &str, labels: &Labels) -> String {
@@ -235,6 +242,7 @@ fn service(settings: &MeshSettings, host: &str, object: &Object, entry: &Service
         },
         subject_alt_names: entry.subject_alt_names.clone(),
         traffic_distribution: traffic_distribution(object),
+        kubernetes: None,
         labels: object.labels.clone(),
         created: object.created,
         source: SourceId::Config,
@@ -286,9 +294,12 @@ fn endpoints(state: &State, object: &Object, entry: &ServiceEntry, service: &Ser
     extend_ports(&mut declared, &entry.ports);
     let ports = Ports { declared: &declared, service };
     if let Some(selector) = accessors::selector(object) {
-        return selected_workloads(state, &object.namespace, selector)
-            .map(|workload| endpoint_of(&workload, &ports))
-            .collect();
+        let workloads = selected_workloads(state, &object.namespace, selector)
+            .map(|workload| endpoint_of(&workload, ports.of(&workload.address, &workload.ports)));
+        let pods = pods(state, &service.hostname)
+            .filter(|pod| pod.namespace == object.namespace && accessors::contains(&pod.labels, selector))
+            .map(|pod| Endpoint { ports: ports.of(&pod.address, &pod.ports), ..pod.clone() });
+        return workloads.chain(pods).collect();
     }
     let inline = || entry.endpoints.iter().map(|inline| inline_endpoint(inline, object, &ports)).collect();
     match entry.resolution {
@@ -302,8 +313,23 @@ fn endpoints(state: &State, object: &Object, entry: &ServiceEntry, service: &Ser
     }
 }
 
+/// Returns the pods that Kubernetes clusters provide for the `ServiceEntry` objects of `host`.
+fn pods<'a>(state: &'a State, host: &'a str) -> impl Iterator<Item = &'a Endpoint> {
+    let is_for_entries = move |source: &SourceId| {
+        Family::of(source) == Family::Kubernetes && state.services_of(host).all(|(other, _)| other != source)
+    };
+    state
+        .endpoints_of(host)
+        .filter(move |(source, _)| is_for_entries(source))
+        .flat_map(|(_, pods)| pods.iter())
+}
+
 /// Returns the workloads of `namespace` that match `selector`.
-fn selected_workloads(state: &State, namespace: &str, selector: &Labels) -> impl Iterator<Item = Workload> {
+pub(super) fn selected_workloads(
+    state: &State,
+    namespace: &str,
+    selector: &Labels,
+) -> impl Iterator<Item = Workload> {
     let entries = state.objects_in(Kind::WorkloadEntry, namespace).filter_map(|(key, object)| {
         if !accessors::workload_has(object, selector) {
             return None;
@@ -323,12 +349,13 @@ fn selected_workloads(state: &State, namespace: &str, selector: &Labels) -> impl
     entries.chain(registered.map(|(_, registration)| workload_of_registration(registration)))
 }
 
-fn endpoint_of(workload: &Workload, ports: &Ports<'_>) -> Endpoint {
+/// Converts a workload to an endpoint with these port overrides.
+pub(super) fn endpoint_of(workload: &Workload, ports: BTreeMap<String, u16>) -> Endpoint {
     let group = workload.registration.as_ref().map(|r| &r.group).filter(|group| !group.is_empty());
     let name = workload.labels.get(WORKLOAD_NAME_LABEL).or(group).cloned();
     Endpoint {
         address: workload.address.clone(),
-        ports: ports.of(&workload.address, &workload.ports),
+        ports,
         weight: workload.weight,
         locality: workload.locality.clone(),
         network: workload.network.clone(),

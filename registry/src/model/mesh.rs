@@ -19,7 +19,7 @@ pub(crate) mod without_effect;
 
 pub use provider::*;
 pub use proxy_config::*;
-use without_effect::{CLUSTERS, GATEWAYS, LOG_FILES, STAT_NAMES, TRACING};
+use without_effect::{GATEWAYS, LOG_FILES, STAT_NAMES, TRACING};
 
 message! {
     /// Mesh-wide settings.
@@ -107,9 +107,10 @@ message! {
         default_destination_rule_export_to: Vec<String> = "defaultDestinationRuleExportTo";
         /// Namespace whose policies apply to the whole mesh; empty stands for `istio-system`.
         root_namespace: String = "rootNamespace";
-        service_settings: Vec<ServiceSettings> = "serviceSettings" ! CLUSTERS;
+        /// Hosts that clients only reach within their own cluster.
+        service_settings: Vec<ServiceSettings> = "serviceSettings";
         /// Services that are only reachable within their cluster, by label.
-        service_scope_configs: Vec<ServiceScopeConfig> = "serviceScopeConfigs" ! CLUSTERS;
+        service_scope_configs: Vec<ServiceScopeConfig> = "serviceScopeConfigs" ! "it applies to ambient mode; use serviceSettings";
         /// Namespaces of Kubernetes clusters that belong to the mesh; all if empty.
         discovery_selectors: Vec<LabelSelector> = "discoverySelectors";
         /// Limits for the visibility of ServiceEntries, not parsed.

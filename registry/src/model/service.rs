@@ -1,6 +1,6 @@
 //! Services and their endpoints: the common form of all sources, read by `translate`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -162,6 +162,45 @@ pub struct Service {
     /// Creation time of the declaring object in seconds since 1970. The oldest declaration wins conflicts.
     pub created: i64,
     pub source: SourceId,
+    /// Properties that only Kubernetes services have.
+    pub kubernetes: Option<Box<KubernetesService>>,
+}
+
+impl Service {
+    /// Returns the host for which this service is another name (Kubernetes type `ExternalName`).
+    #[must_use]
+    pub fn external_name(&self) -> Option<&str> {
+        self.kubernetes.as_ref()?.external_name.as_deref()
+    }
+
+    /// Returns the addresses that a Kubernetes cluster assigned to the service, if the cluster has it.
+    #[must_use]
+    pub fn cluster_addresses(&self, cluster: &str) -> Option<&[String]> {
+        self.kubernetes.as_ref()?.clusters.get(cluster).map(Vec::as_slice)
+    }
+}
+
+/// Properties of a Kubernetes service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KubernetesService {
+    /// Selector of the service. Besides pods, it selects `WorkloadEntry` objects and machines.
+    pub selector: BTreeMap<String, String>,
+    /// Named target ports, by the name of the service port.
+    pub target_port_names: BTreeMap<String, String>,
+    /// Target of a service of type `ExternalName`, which has no ports or endpoints of its own.
+    pub external_name: Option<Hostname>,
+    /// Hosts of the service in clusters whose domain is not that of the mesh.
+    pub aliases: BTreeSet<Hostname>,
+    /// Host of a Consul service whose instances are endpoints of this service, too.
+    pub consul_host: Option<Hostname>,
+    /// Keeps the service out of the export to Consul.
+    pub no_consul_export: bool,
+    /// Restricts pods to endpoints on their own node (`internalTrafficPolicy: Local`).
+    pub node_local: bool,
+    /// Every pod is an endpoint twice, with an IPv4 and with an IPv6 address.
+    pub dual_stack: bool,
+    /// Cluster IPs by the clusters that have the service. Derived when declarations are merged.
+    pub clusters: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -240,6 +279,13 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Label with the Kubernetes node of a pod.
+    pub const NODE_LABEL: &'static str = "kubernetes.io/hostname";
+    /// Label with the name of a pod.
+    pub const POD_LABEL: &'static str = "mesh.istio.io/pod";
+    /// Label with the DNS label of a pod within its headless service.
+    pub const HOSTNAME_LABEL: &'static str = "mesh.istio.io/hostname";
+
     /// Returns the endpoint's port for a port of its service, or `None` if it does not serve that port.
     #[must_use]
     pub fn port(&self, port: &ServicePort) -> Option<u16> {

@@ -7,12 +7,14 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::changes::{Changes, CommandOutcome, ObjectOutcome, ObjectResult, Outcome};
-use super::command::{Batch, Command, Delete, ObjectKey, Presence, Put, Registration, Revision, WorkloadKey};
+use super::command::{
+    Batch, Command, Delete, NodeKey, ObjectKey, Presence, Put, Registration, Revision, WorkloadKey,
+};
 use super::store_key::StoreKey;
 use super::{State, history};
 use crate::config::{Kind, Object, Spec};
 use crate::merge::accessors;
-use crate::model::service::{Endpoint, Service, SourceId};
+use crate::model::service::{Endpoint, Locality, Service, SourceId};
 
 impl State {
     /// Applies a log entry.
@@ -48,6 +50,8 @@ impl Entry<'_> {
     fn apply(&mut self, command: &Command) -> CommandOutcome {
         match command {
             Command::Change { puts, deletes } => CommandOutcome::Objects(self.change(puts, deletes)),
+            Command::SetCreationTime { key, created } => applied(self.set_creation_time(key, *created)),
+            Command::SetNodeLocality { key, locality } => applied(self.set_node_locality(key, locality)),
             Command::PutService { service } => applied(self.put_service(service)),
             Command::RemoveService { host, source } => applied(self.remove_service(host, source)),
             Command::ReplaceEndpoints { host, source, endpoints } => {
@@ -78,6 +82,10 @@ impl Entry<'_> {
     }
 
     fn finish(mut self, batch: &Batch) -> Changes {
+        let index = &self.state.kubernetes_index;
+        let including: Vec<_> =
+            self.changes.hosts.iter().flat_map(|host| index.hosts_including(host)).collect();
+        self.changes.hosts.extend(including);
         if !self.history_changes.is_empty() {
             self.changes.dirty_keys.insert(StoreKey::History(self.revision));
             let evicted = self.state.history.push(history::Entry {
@@ -166,6 +174,19 @@ impl Entry<'_> {
         result
     }
 
+    fn set_creation_time(&mut self, key: &ObjectKey, created: i64) -> bool {
+        let Some(old) = self.state.objects.get(key).filter(|old| old.created != created) else {
+            return false;
+        };
+        let mut new = Object::clone(old);
+        new.created = created;
+        self.changes.hosts.extend(accessors::hosts(&new));
+        self.state.objects.insert(key.clone(), Arc::new(new));
+        self.changes.objects.insert(key.clone());
+        self.changes.dirty_keys.insert(StoreKey::Object(key.clone()));
+        true
+    }
+
     fn delete_object(&mut self, key: &ObjectKey) -> ObjectResult {
         let Some(old) = self.state.objects.get(key).cloned() else { return ObjectResult::NotFound };
         self.replace_object(key, Some(old), None);
@@ -219,6 +240,7 @@ impl Entry<'_> {
                 self.changes.hosts.extend(accessors::hosts(object));
             }
         }
+        self.changes.hosts.extend(self.state.kubernetes_index.hosts_selecting(namespace, labels));
     }
 
     /// Allocates a virtual address index while the host is declared, and releases it otherwise.
@@ -247,7 +269,12 @@ impl Entry<'_> {
             return false;
         }
         self.changes.dirty_keys.insert(StoreKey::Service(key.0.clone(), key.1.clone()));
-        self.state.services.insert(key, Arc::new(new));
+        if let Some(old) = old {
+            self.state.kubernetes_index.remove(old);
+        }
+        let new = Arc::new(new);
+        self.state.kubernetes_index.insert(&new);
+        self.state.services.insert(key, new);
         self.update_vip(&host);
         self.changes.hosts.insert(host);
         true
@@ -256,7 +283,8 @@ impl Entry<'_> {
     fn remove_service(&mut self, host: &str, source: &SourceId) -> bool {
         let host = host.to_ascii_lowercase();
         let key = (host.clone(), source.clone());
-        let service = self.state.services.remove(&key).is_some();
+        let removed = self.state.services.remove(&key);
+        let service = removed.inspect(|service| self.state.kubernetes_index.remove(service)).is_some();
         let endpoints = self.state.endpoints.remove(&key).is_some();
         if service {
             self.changes.dirty_keys.insert(StoreKey::Service(key.0.clone(), key.1.clone()));
@@ -287,6 +315,20 @@ impl Entry<'_> {
             self.state.endpoints.insert(key, new);
         }
         self.changes.hosts.insert(host);
+        true
+    }
+
+    fn set_node_locality(&mut self, key: &NodeKey, locality: &Locality) -> bool {
+        let new = Some(locality).filter(|locality| **locality != Locality::default());
+        if self.state.nodes.get(key) == new {
+            return false;
+        }
+        match new {
+            Some(locality) => self.state.nodes.insert(key.clone(), locality.clone()),
+            None => drop(self.state.nodes.remove(key)),
+        }
+        self.changes.nodes.insert(key.clone());
+        self.changes.dirty_keys.insert(StoreKey::Node(key.clone()));
         true
     }
 

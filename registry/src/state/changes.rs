@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::command::{ObjectKey, Revision, WorkloadKey};
+use super::command::{NodeKey, ObjectKey, Revision, WorkloadKey};
 use super::store_key::StoreKey;
 use crate::model::service::Hostname;
 
@@ -16,6 +16,8 @@ pub struct Changes {
     pub objects: BTreeSet<ObjectKey>,
     /// Workloads that were registered or removed, or whose health changed.
     pub workloads: BTreeSet<WorkloadKey>,
+    /// Kubernetes nodes whose locality changed.
+    pub nodes: BTreeSet<NodeKey>,
     /// True if the mesh-wide settings have changed.
     pub mesh: bool,
     /// Keys to write to the store.
@@ -26,7 +28,11 @@ impl Changes {
     /// Returns true if nothing visible to readers has changed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.hosts.is_empty() && self.objects.is_empty() && self.workloads.is_empty() && !self.mesh
+        self.hosts.is_empty()
+            && self.objects.is_empty()
+            && self.workloads.is_empty()
+            && self.nodes.is_empty()
+            && !self.mesh
     }
 
     /// Adds the changes of a later entry.
@@ -34,6 +40,7 @@ impl Changes {
         self.hosts.extend(later.hosts);
         self.objects.extend(later.objects);
         self.workloads.extend(later.workloads);
+        self.nodes.extend(later.nodes);
         self.mesh |= later.mesh;
         self.dirty_keys.extend(later.dirty_keys);
     }

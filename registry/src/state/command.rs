@@ -56,6 +56,13 @@ impl fmt::Display for WorkloadKey {
     }
 }
 
+/// Identity of a Kubernetes node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeKey {
+    pub cluster: String,
+    pub name: String,
+}
+
 /// An object to create or replace.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Put {
@@ -153,12 +160,17 @@ pub enum Command {
         /// Objects to delete, after the puts.
         deletes: Vec<Delete>,
     },
+    /// Sets the creation time of an object, in seconds since 1970, to the one that its source reports.
+    SetCreationTime { key: ObjectKey, created: i64 },
+    /// Sets the locality of a Kubernetes node. The default locality removes the node.
+    SetNodeLocality { key: NodeKey, locality: Locality },
     /// Sets the declaration of `service.hostname` by `service.source`. The VIP index is assigned by
     /// [`State::apply`](super::State::apply).
     PutService { service: Arc<Service> },
     /// Removes the declaration of `host` by `source`, with its endpoints.
     RemoveService { host: Hostname, source: SourceId },
-    /// Replaces the endpoints of `host` from `source`.
+    /// Replaces the endpoints of `host` from `source`. Endpoints from a Kubernetes cluster that does not
+    /// declare the host are the pods that a `ServiceEntry` of the host selects.
     ReplaceEndpoints {
         host: Hostname,
         source: SourceId,

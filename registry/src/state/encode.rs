@@ -15,7 +15,9 @@ use super::changes::Changes;
 use super::command::{ObjectKey, Registration, Revision};
 use super::history::History;
 use super::store_key::StoreKey;
-use super::stored::{DecodeError, EndpointV1, HistoryV1, ObjectV1, RegistrationV1, ServiceV1, SourceV1};
+use super::stored::{
+    DecodeError, EndpointV1, HistoryV1, NodeV1, ObjectV1, RegistrationV1, ServiceV1, SourceV1,
+};
 use super::vip::VipTable;
 use super::{State, history};
 use crate::config::{Kind, Object};
@@ -83,6 +85,7 @@ impl State {
                 self.endpoints.keys().map(|(host, source)| StoreKey::Endpoints(host.clone(), source.clone())),
             )
             .chain(self.workloads.keys().map(|key| StoreKey::Workload(key.clone())))
+            .chain(self.nodes.keys().map(|key| StoreKey::Node(key.clone())))
             .chain(self.vips.iter().map(|(host, _)| StoreKey::Vip(host.clone())))
             .chain(self.history.entries().map(|entry| StoreKey::History(entry.revision)));
         keys.filter_map(|key| Some((key.bytes(), self.value(&key)?))).collect()
@@ -118,6 +121,9 @@ impl State {
             }
             StoreKey::Workload(key) => {
                 self.workloads.get(key).map(|r| encode_value(&RegistrationV1::from(&**r)))
+            }
+            StoreKey::Node(key) => {
+                self.nodes.get(key).map(|locality| encode_value(&NodeV1::new(key, locality)))
             }
             StoreKey::Vip(host) => {
                 self.vips.get(host).map(|index| encode_value(&VipV1 { host: host.clone(), index }))
@@ -252,8 +258,13 @@ impl Decoder {
                 state.objects.insert(ObjectKey::of(&object), Arc::new(object));
             }
             b"service" => {
-                let service = Service::from(decode_value::<ServiceV1>(value)?);
-                state.services.insert((service.hostname.clone(), service.source.clone()), Arc::new(service));
+                let service = Arc::new(Service::from(decode_value::<ServiceV1>(value)?));
+                state.kubernetes_index.insert(&service);
+                state.services.insert((service.hostname.clone(), service.source.clone()), service);
+            }
+            b"node" => {
+                let (key, locality) = decode_value::<NodeV1>(value)?.into_parts();
+                state.nodes.insert(key, locality);
             }
             b"endpoints" => {
                 let EndpointsV1 { host, source, endpoints } = decode_value(value)?;

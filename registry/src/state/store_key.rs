@@ -1,6 +1,6 @@
 //! Keys under which the parts of the state are stored.
 
-use super::command::{ObjectKey, Revision, WorkloadKey};
+use super::command::{NodeKey, ObjectKey, Revision, WorkloadKey};
 use crate::model::service::{Hostname, SourceId};
 
 /// Key of a value in the store.
@@ -13,6 +13,7 @@ pub(super) enum StoreKey {
     Service(Hostname, SourceId),
     Endpoints(Hostname, SourceId),
     Workload(WorkloadKey),
+    Node(NodeKey),
     Vip(Hostname),
     History(Revision),
 }
@@ -28,6 +29,7 @@ impl StoreKey {
             Self::Service(host, source) => format!("service/{host}/{}", source_text(source)),
             Self::Endpoints(host, source) => format!("endpoints/{host}/{}", source_text(source)),
             Self::Workload(key) => format!("workload/{key}"),
+            Self::Node(NodeKey { cluster, name }) => format!("node/{cluster}/{name}"),
             Self::Vip(host) => format!("vip/{host}"),
             // Padded to 16 digits, so that keys are ordered by revision.
             Self::History(revision) => format!("history/{:016x}", revision.0),

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-pub(super) use self::values::{EndpointV1, HistoryV1, PresenceV1, RegistrationV1, ServiceV1, SourceV1};
+pub(super) use self::values::{
+    EndpointV1, HistoryV1, NodeV1, PresenceV1, RegistrationV1, ServiceV1, SourceV1,
+};
 use self::values::{Labels, is_zero_i64};
 use super::command::{Batch, Command, Delete, ObjectKey, Put, Revision, WorkloadKey};
 use crate::config::{Kind, Object};
@@ -102,6 +104,15 @@ enum CommandV1 {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         deletes: Vec<DeleteV1>,
     },
+    /// Since command version 6.
+    SetCreationTime {
+        kind: String,
+        namespace: String,
+        name: String,
+        created: i64,
+    },
+    /// Since command version 6.
+    SetNodeLocality(NodeV1),
     PutService(ServiceV1),
     RemoveService {
         host: String,
@@ -230,6 +241,13 @@ impl From<&Command> for CommandV1 {
                     .collect(),
                 deletes: deletes.iter().map(DeleteV1::from).collect(),
             },
+            Command::SetCreationTime { key, created } => Self::SetCreationTime {
+                kind: key.kind.as_str().to_owned(),
+                namespace: key.namespace.clone(),
+                name: key.name.clone(),
+                created: *created,
+            },
+            Command::SetNodeLocality { key, locality } => Self::SetNodeLocality(NodeV1::new(key, locality)),
             Command::PutService { service } => Self::PutService(ServiceV1::from(&**service)),
             Command::RemoveService { host, source } => {
                 Self::RemoveService { host: host.clone(), source: source.into() }
@@ -280,6 +298,13 @@ impl TryFrom<CommandV1> for Command {
                 puts: puts.into_iter().map(Put::try_from).collect::<Result<_, _>>()?,
                 deletes: deletes.into_iter().map(Delete::try_from).collect::<Result<_, _>>()?,
             },
+            CommandV1::SetCreationTime { kind, namespace, name, created } => {
+                Self::SetCreationTime { key: ObjectKey { kind: kind_of(&kind)?, namespace, name }, created }
+            }
+            CommandV1::SetNodeLocality(node) => {
+                let (key, locality) = node.into_parts();
+                Self::SetNodeLocality { key, locality }
+            }
             CommandV1::PutService(service) => Self::PutService { service: Arc::new(service.into()) },
             CommandV1::RemoveService { host, source } => Self::RemoveService { host, source: source.into() },
             CommandV1::ReplaceEndpoints { host, source, endpoints } => Self::ReplaceEndpoints {

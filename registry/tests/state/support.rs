@@ -59,6 +59,7 @@ pub(crate) fn service(host: &str, namespace: &str, source: SourceId) -> Service 
         export_to: Vec::new(),
         subject_alt_names: Vec::new(),
         traffic_distribution: TrafficDistribution::default(),
+        kubernetes: None,
         labels: Labels::new(),
         created: 0,
         source,

@@ -11,6 +11,7 @@ spec:
   defaultProviders: {accessLogging: [file], metrics: [stackdriver]}
   defaultConfig: {proxyHeaders: {server: {disabled: true}}}
   enforceHostOwnership: false
+  serviceSettings: [{settings: {clusterLocal: true}, hosts: [web.shop.svc.cluster.local]}]
 ---
 apiVersion: networking.istio.io/v1
 kind: VirtualService

@@ -17,7 +17,7 @@ use registry::model::traffic::ClientTlsMode;
 use self::locality_lb::locality_lb;
 use self::settings::UpstreamProtocol;
 use self::target::{Target, targets};
-use super::view::{Policy, ProxyView};
+use super::view::{Policy, ProxyView, Reachability};
 use super::{alpn, endpoint, pb};
 
 /// Returns the clusters of the services that a proxy sees.
@@ -132,6 +132,7 @@ fn load_assignment(view: &ProxyView<'_>, target: Target<'_>) -> ClusterLoadAssig
         cluster: &target.name(),
         port,
         endpoints: &endpoints,
+        reachability: Reachability::new(view.snapshot, view.proxy, service),
         labels,
         locality_lb: locality_lb(view, service, &policy),
         include_unhealthy: policy.outlier_detection.is_some_and(|outlier| outlier.min_health_percent > 0),

@@ -17,6 +17,7 @@ pub(super) use self::locality::{LocalityLb, covers};
 use self::topology::TopologyLabels;
 pub(super) use self::topology::preferred_labels;
 pub(super) use self::zones::ZoneAwareLb;
+use super::view::Reachability;
 use super::{names, pb};
 use crate::proxy::Proxy;
 
@@ -29,6 +30,7 @@ pub(super) struct Inputs<'a> {
     pub(super) port: &'a ServicePort,
     /// Endpoints of the whole service.
     pub(super) endpoints: &'a [Endpoint],
+    pub(super) reachability: Reachability<'a>,
     /// Labels of the subset, which an endpoint must have.
     pub(super) labels: &'a BTreeMap<String, String>,
     pub(super) locality_lb: LocalityLb<'a>,
@@ -63,7 +65,9 @@ fn selected(endpoint: &Endpoint, inputs: &Inputs<'_>) -> bool {
         Health::Draining => false,
     };
     let topology = TopologyLabels::endpoint(endpoint);
-    serves && inputs.labels.iter().all(|(key, value)| topology.label(key) == Some(value))
+    serves
+        && inputs.reachability.includes(endpoint)
+        && inputs.labels.iter().all(|(key, value)| topology.label(key) == Some(value))
 }
 
 fn lb_endpoint(endpoint: &Endpoint, inputs: &Inputs<'_>) -> Option<pb_endpoint::LbEndpoint> {

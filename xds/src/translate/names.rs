@@ -51,13 +51,17 @@ pub fn parse_outbound_cluster(name: &str) -> Option<(u16, &str, &str)> {
     Some((parts.next()?.parse().ok()?, parts.next()?, parts.next()?))
 }
 
-/// Returns the addresses at which clients call a service: the declared ones, or else the automatic ones.
+/// Returns the addresses at which clients in `cluster` call a service: the declared ones, or else the
+/// automatic ones. Cluster IPs only hold in their own Kubernetes cluster.
 ///
 /// Source: Istio, "ServiceEntry address allocation".
 #[must_use]
-pub fn service_addresses(service: &Service) -> Vec<IpNet> {
-    let declared: Vec<IpNet> =
-        service.addresses.iter().filter_map(|address| super::pb::parse_net(address)).collect();
+pub fn service_addresses(service: &Service, cluster: &str) -> Vec<IpNet> {
+    let declared = match service.kubernetes {
+        Some(_) => service.cluster_addresses(cluster).unwrap_or_default(),
+        None => service.addresses.as_slice(),
+    };
+    let declared: Vec<IpNet> = declared.iter().filter_map(|address| super::pb::parse_net(address)).collect();
     if declared.is_empty() && allocates(service) { automatic_addresses(service.vip_index) } else { declared }
 }
 

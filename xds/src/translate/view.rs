@@ -1,6 +1,7 @@
 //! The part of the mesh that a proxy sees, from which its resources are built.
 
 mod policy;
+mod reachability;
 mod routing;
 
 use std::cell::OnceCell;
@@ -15,6 +16,7 @@ use registry::model::traffic::Destination;
 use registry::snapshot::{MergedDestinationRule, Snapshot};
 
 pub(super) use self::policy::Policy;
+pub(super) use self::reachability::Reachability;
 pub(super) use self::routing::{RoutingRule, RoutingRules};
 use super::names;
 use crate::proxy::Proxy;
@@ -28,6 +30,8 @@ pub(super) struct ProxyView<'a> {
     pub(super) services: Vec<Arc<Service>>,
     /// Index in `services` by host.
     by_host: BTreeMap<Hostname, usize>,
+    /// Hosts of `ExternalName` services, by the host that they stand for.
+    aliases: BTreeMap<Hostname, Vec<Hostname>>,
     pub(super) routing: RoutingRules,
     destination_rules: BTreeMap<Hostname, Arc<MergedDestinationRule>>,
     /// There are policies that may disable mTLS.
@@ -77,7 +81,13 @@ impl<'a> ProxyView<'a> {
             })
             .collect();
         let by_host = services.iter().enumerate().map(|(index, s)| (s.hostname.clone(), index)).collect();
+        let mut aliases: BTreeMap<Hostname, Vec<Hostname>> = BTreeMap::new();
+        for alias in services.iter().filter(|service| service.external_name().is_some()) {
+            let target = snapshot.resolve_alias(&alias.hostname, &proxy.namespace);
+            aliases.entry(target.to_owned()).or_default().push(alias.hostname.clone());
+        }
         Self {
+            aliases,
             snapshot,
             proxy,
             mesh: snapshot.mesh(),
@@ -94,13 +104,25 @@ impl<'a> ProxyView<'a> {
         self.services.get(*self.by_host.get(host)?)
     }
 
+    /// Returns the hosts by which clients call a service, its own first.
+    pub(super) fn hosts_of<'s>(&'s self, service: &'s Service) -> impl Iterator<Item = &'s str> {
+        let in_clusters = service.kubernetes.iter().flat_map(|kubernetes| &kubernetes.aliases);
+        let external_names = self.aliases.get(&service.hostname).into_iter().flatten();
+        [&service.hostname].into_iter().chain(in_clusters).chain(external_names).map(String::as_str)
+    }
+
+    /// Returns the host of a destination, or the one that it stands for if it is an `ExternalName` service.
+    pub(super) fn destination_host<'s>(&'s self, destination: &'s Destination) -> &'s str {
+        self.snapshot.resolve_alias(&destination.host, &self.proxy.namespace)
+    }
+
     /// Returns the port of a destination: the configured one, or else the only port of the service, or else
     /// that of the listener.
     pub(super) fn destination_port(&self, destination: &Destination, port: u16) -> u16 {
         if let Some(selector) = destination.port.as_ref().filter(|selector| selector.number != 0) {
             return selector.number;
         }
-        match self.service(&destination.host).map(|service| service.ports.as_slice()) {
+        match self.service(self.destination_host(destination)).map(|service| service.ports.as_slice()) {
             Some([only]) => only.number,
             Some(_) | None => port,
         }
@@ -109,7 +131,7 @@ impl<'a> ProxyView<'a> {
     /// Returns the name of the cluster of a destination. `port` is that of the listener.
     pub(super) fn cluster_name(&self, destination: &Destination, port: u16) -> String {
         let port = self.destination_port(destination, port);
-        names::outbound_cluster(port, &destination.subset, &destination.host)
+        names::outbound_cluster(port, &destination.subset, self.destination_host(destination))
     }
 
     /// Returns whether the namespace of a `VirtualService` may route this proxy's calls to a service.
@@ -150,7 +172,7 @@ impl<'a> ProxyView<'a> {
     }
 
     /// Returns the endpoints of the largest service to which the proxy's application belongs. When they
-    /// change, all resources of their proxies are translated again (see `affected`).
+    /// change and zone-aware routing is in use, all resources of their proxies are translated again (see `affected`).
     pub(super) fn callers(&self) -> &[Endpoint] {
         self.callers.get_or_init(|| {
             let Proxy { namespace, addresses, labels, .. } = self.proxy;

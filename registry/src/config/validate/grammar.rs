@@ -10,7 +10,7 @@ const MAX_REGEX_BYTES: usize = 1024;
 const MAX_REGEX_PROGRAM_BYTES: usize = 1 << 20;
 
 /// Matches an RFC 1123 label, such as the name of a namespace.
-pub(crate) fn is_label(text: &str) -> bool {
+pub fn is_label(text: &str) -> bool {
     (1..=63).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
         && !text.starts_with('-')

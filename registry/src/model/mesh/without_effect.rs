@@ -10,7 +10,5 @@ pub(crate) const LOG_FILES: &str = "access logs are written to files only";
 pub(crate) const METRICS: &str = "proxies only provide their own metrics for Prometheus";
 /// Reason why patterns for statistics names have no effect.
 pub(crate) const STAT_NAMES: &str = "names of clusters in statistics cannot be changed";
-/// Reason why multi-cluster settings have no effect.
-pub(crate) const CLUSTERS: &str = "all services belong to one cluster";
 /// Reason why process settings of proxies have no effect.
 pub(crate) const AGENT: &str = "proxies are configured in the settings of their agents";

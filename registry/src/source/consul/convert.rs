@@ -182,6 +182,7 @@ fn service(name: &str, ports: Vec<ServicePort>, mapping: &Mapping) -> Service {
         export_to: Vec::new(),
         subject_alt_names: Vec::new(),
         traffic_distribution: TrafficDistribution::default(),
+        kubernetes: None,
         labels: BTreeMap::new(),
         created: 0,
         source: mapping.source(),

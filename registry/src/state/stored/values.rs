@@ -1,6 +1,6 @@
 //! Stored forms of services, workloads and history entries, version 1.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use crate::config::Object;
 use crate::model::service::{
-    Endpoint, Health, Locality, Location, Protocol, Resolution, Service, ServicePort, SourceId, TlsMode,
-    TrafficDistribution,
+    Endpoint, Health, KubernetesService, Locality, Location, Protocol, Resolution, Service, ServicePort,
+    SourceId, TlsMode, TrafficDistribution,
 };
-use crate::state::command::{Presence, Registration, Revision};
+use crate::state::command::{NodeKey, Presence, Registration, Revision};
 use crate::state::history;
 
 pub(super) type Labels = BTreeMap<String, String>;
@@ -49,6 +49,54 @@ pub(in crate::state) struct ServiceV1 {
     #[serde(default, skip_serializing_if = "is_zero_i64")]
     created: i64,
     source: SourceV1,
+    /// Since command version 6.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kubernetes: Option<Box<KubernetesV1>>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct KubernetesV1 {
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    selector: Labels,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    target_port_names: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    external_name: Option<String>,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    aliases: BTreeSet<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consul_host: Option<String>,
+    no_consul_export: bool,
+    node_local: bool,
+    dual_stack: bool,
+    traffic_distribution: TrafficDistributionV1,
+}
+
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum TrafficDistributionV1 {
+    #[default]
+    Any,
+    PreferSameZone,
+    PreferSameNode,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(in crate::state) struct NodeV1 {
+    cluster: String,
+    name: String,
+    locality: String,
+}
+
+impl NodeV1 {
+    pub(in crate::state) fn new(key: &NodeKey, locality: &Locality) -> Self {
+        Self { cluster: key.cluster.clone(), name: key.name.clone(), locality: locality_text(locality) }
+    }
+
+    pub(in crate::state) fn into_parts(self) -> (NodeKey, Locality) {
+        (NodeKey { cluster: self.cluster, name: self.name }, Locality::parse(&self.locality))
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -235,6 +283,7 @@ macro_rules! mirror {
 
 mirror!(Protocol, ProtocolV1 { Http, Http2, Grpc, GrpcWeb, Https, Tls, Tcp, Udp, Mongo, MySql, Redis, Auto });
 mirror!(Resolution, ResolutionV1 { None, Static, Dns, DnsRoundRobin, DynamicDns });
+mirror!(TrafficDistribution, TrafficDistributionV1 { Any, PreferSameZone, PreferSameNode });
 mirror!(Health, HealthV1 { Healthy, Unhealthy, Draining });
 mirror!(Presence, PresenceV1 { Heard, Silent, Unknown, Released });
 
@@ -245,6 +294,17 @@ impl From<&Service> for ServiceV1 {
             number: p.number,
             target_port: p.target_port,
             protocol: p.protocol.into(),
+        };
+        let kubernetes = |k: &KubernetesService| KubernetesV1 {
+            selector: k.selector.clone(),
+            target_port_names: k.target_port_names.clone(),
+            external_name: k.external_name.clone(),
+            aliases: k.aliases.clone(),
+            consul_host: k.consul_host.clone(),
+            no_consul_export: k.no_consul_export,
+            node_local: k.node_local,
+            dual_stack: k.dual_stack,
+            traffic_distribution: s.traffic_distribution.into(),
         };
         Self {
             hostname: s.hostname.clone(),
@@ -259,6 +319,7 @@ impl From<&Service> for ServiceV1 {
             labels: s.labels.clone(),
             created: s.created,
             source: (&s.source).into(),
+            kubernetes: s.kubernetes.as_deref().map(kubernetes).map(Box::new),
         }
     }
 }
@@ -271,6 +332,18 @@ impl From<ServiceV1> for Service {
             target_port: p.target_port,
             protocol: p.protocol.into(),
         };
+        let traffic_distribution = s.kubernetes.as_ref().map(|k| k.traffic_distribution).unwrap_or_default();
+        let kubernetes = |k: KubernetesV1| KubernetesService {
+            selector: k.selector,
+            target_port_names: k.target_port_names,
+            external_name: k.external_name,
+            aliases: k.aliases,
+            consul_host: k.consul_host,
+            no_consul_export: k.no_consul_export,
+            node_local: k.node_local,
+            dual_stack: k.dual_stack,
+            clusters: BTreeMap::new(),
+        };
         Self {
             hostname: s.hostname,
             name: s.name,
@@ -282,10 +355,11 @@ impl From<ServiceV1> for Service {
             location: if s.external { Location::External } else { Location::Internal },
             export_to: s.export_to,
             subject_alt_names: s.subject_alt_names,
-            traffic_distribution: TrafficDistribution::default(),
+            traffic_distribution: traffic_distribution.into(),
             labels: s.labels,
             created: s.created,
             source: s.source.into(),
+            kubernetes: s.kubernetes.map(|k| Box::new(kubernetes(*k))),
         }
     }
 }

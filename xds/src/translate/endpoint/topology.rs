@@ -12,7 +12,7 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const SUBZONE: &str = "topology.istio.io/subzone";
 const CLUSTER: &str = "topology.istio.io/cluster";
 const NETWORK: &str = "topology.istio.io/network";
-const HOSTNAME: &str = "kubernetes.io/hostname";
+const HOSTNAME: &str = Endpoint::NODE_LABEL;
 
 static SAME_NODE: LazyLock<[String; 5]> =
     LazyLock::new(|| [NETWORK, REGION, ZONE, SUBZONE, HOSTNAME].map(str::to_owned));

@@ -161,6 +161,7 @@ fn placeholder_service(object: &Object) -> Service {
         export_to: vec!["~".to_owned()],
         subject_alt_names: Vec::new(),
         traffic_distribution: TrafficDistribution::default(),
+        kubernetes: None,
         labels: BTreeMap::new(),
         created: object.created,
         source: SourceId::Config,

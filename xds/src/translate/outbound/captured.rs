@@ -69,7 +69,7 @@ fn add_tcp_port(
     port: &ServicePort,
 ) {
     let view = outbound.view;
-    let mut addresses = names::service_addresses(service);
+    let mut addresses = names::service_addresses(service, &view.proxy.cluster);
     if addresses.is_empty() && service.resolution == Resolution::None {
         // Headless: clients call the workloads directly.
         let endpoints = view.endpoints(service);
@@ -95,7 +95,8 @@ fn add_tcp_port(
     if blocks.is_empty() && bound {
         return;
     }
-    let server_names = if port.protocol.is_tls() { vec![service.hostname.clone()] } else { Vec::new() };
+    let server_names =
+        if port.protocol.is_tls() { view.hosts_of(service).map(str::to_owned).collect() } else { Vec::new() };
     let base = ChainMatch { destinations: blocks, server_names };
     let listener = listeners.entry((listener::wildcard_host(view).to_owned(), port.number)).or_default();
     listener.tcp_chains.extend(tcp::chains(outbound, service, port, &base));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use envoy_types::pb::envoy::config::route::v3 as route;
 use envoy_types::pb::envoy::config::route::v3::route_action::ClusterSpecifier;
 use registry::host;
-use registry::model::service::{Protocol, Service};
+use registry::model::service::{Protocol, Resolution, Service};
 
 use super::super::route::{self as routes, matching};
 use super::super::view::ProxyView;
@@ -147,8 +147,15 @@ fn virtual_host(
     free: &mut Domains<'_>,
 ) -> Option<route::VirtualHost> {
     let view = outbound.view;
-    let mut domains = names::domains(&service.hostname, &view.proxy.namespace, view.snapshot.domain_suffix());
-    domains.extend(names::service_addresses(service).into_iter().filter_map(|net| {
+    let with_short_forms = |host| names::domains(host, &view.proxy.namespace, view.snapshot.domain_suffix());
+    let mut domains: Vec<String> = view.hosts_of(service).flat_map(with_short_forms).collect();
+    if service.kubernetes.is_some() && service.resolution == Resolution::None {
+        // Clients of a headless service call its pods by name or by address.
+        let of_pods: Vec<String> = domains.iter().map(|domain| format!("*.{domain}")).collect();
+        domains.extend(of_pods);
+        domains.extend(view.endpoints(service).iter().filter_map(|e| e.address.parse().ok()).map(domain_of));
+    }
+    domains.extend(names::service_addresses(service, &view.proxy.cluster).into_iter().filter_map(|net| {
         let whole = net.prefix_len() == net.max_prefix_len();
         whole.then(|| domain_of(net.addr()))
     }));

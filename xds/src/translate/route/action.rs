@@ -218,7 +218,7 @@ fn hash_policies(
     let mut out: Vec<route::route_action::HashPolicy> = Vec::new();
     for destination in destinations.iter().filter_map(|d| d.destination.as_ref()) {
         let port = view.destination_port(destination, port);
-        let policy = view.policy(&destination.host, port, &destination.subset);
+        let policy = view.policy(view.destination_host(destination), port, &destination.subset);
         out.extend(policy.hash_key().and_then(hash_policy).filter(|policy| !out.contains(policy)));
     }
     out

@@ -93,7 +93,8 @@ fn exported_endpoints<'a>(
 /// Returns true for services inside the mesh that are exported to all namespaces. A catalog has no namespaces
 /// that could restrict their visibility.
 fn is_public(service: &Service) -> bool {
-    service.location == Location::Internal && service.export_to.iter().any(|to| to == "*")
+    let opted_out = service.kubernetes.as_ref().is_some_and(|kubernetes| kubernetes.no_consul_export);
+    !opted_out && service.location == Location::Internal && service.export_to.iter().any(|to| to == "*")
 }
 
 /// Returns true if the endpoint has an IP address and was not imported from Consul.
