@@ -1,15 +1,15 @@
-//! Services for agents: certificates in exchange for join tokens, registration of workloads, and DNS names.
+//! Services for agents: certificates in exchange for tokens, registration of workloads, and DNS names.
 
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use ca::authn::{Caller, Hash, PresentedToken, Proof};
+use ca::authn::{Caller, Hash, PresentedToken, Proof, ServiceAccountToken};
 use ca::authority::Authority;
 use ca::identity::SpiffeId;
 use ca::renewal::Clock;
-use ca::service::{AdmissionError, Backend, RedeemError};
+use ca::service::{AdmissionError, Backend, RedeemError, ReviewError};
 use ca::state::{CaCommand, CaOutcome, Redemption};
 use ca::tls::PeerCertificates;
 use futures::{Stream, StreamExt};
@@ -31,6 +31,7 @@ use xds::balance::Fleet;
 
 use crate::authority::IssuingAuthority;
 use crate::clock::unix_ms;
+use crate::kubernetes::token_review::TokenReviews;
 use crate::liveness::Liveness;
 use crate::mesh_dns::{DnsScope, VisibleServices};
 use crate::node_records::{IssuedCertificate, NODE_ANNOTATION};
@@ -67,6 +68,7 @@ pub(crate) struct AgentService {
     pub(crate) revoked: RevokedNodes,
     /// Time after the expiry of its certificate in which a machine may still renew it.
     pub(crate) dormancy: Duration,
+    pub(crate) reviews: TokenReviews,
     /// Ends long-lived streams.
     pub(crate) stop: CancellationToken,
 }
@@ -117,6 +119,10 @@ impl Backend for AgentService {
         }
     }
 
+    async fn review(&self, token: ServiceAccountToken, from: Option<IpAddr>) -> Result<Caller, ReviewError> {
+        self.reviews.review(token, from, self.authority().trust_domain()).await
+    }
+
     async fn admit(&self, caller: &Caller) -> Result<(), AdmissionError> {
         let Some(node) = caller.node() else { return Ok(()) };
         let revoked = if *caller.proof() == Proof::EndedCertificate {
@@ -159,6 +165,12 @@ impl AgentService {
         let peer = peer.ok_or_else(|| Status::unauthenticated("a client certificate is required"))?;
         Caller::from_certificate(peer.chain(), (self.clock)())
             .map_err(|e| Status::unauthenticated(e.to_string()))
+    }
+
+    /// Identifies a caller that manages registrations. Pods have none: their cluster lists them.
+    fn machine<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+        let caller = Some(self.authenticate(request)?).filter(|caller| !caller.is_pod());
+        caller.ok_or_else(|| Status::permission_denied("a pod cannot register workloads; use a join token"))
     }
 
     /// Returns namespace and service account of the caller.
@@ -265,7 +277,7 @@ impl WorkloadService for AgentService {
         &self,
         request: Request<RegisterRequest>,
     ) -> Result<Response<RegisterResponse>, Status> {
-        let caller = self.authenticate(&request)?;
+        let caller = self.machine(&request)?;
         let not_after = request.extensions().get::<PeerCertificates>().and_then(PeerCertificates::not_after);
         let (namespace, service_account) = workload_of(&caller)?;
         let request = request.into_inner();
@@ -333,7 +345,7 @@ impl WorkloadService for AgentService {
         &self,
         request: Request<HealthRequest>,
     ) -> Result<Response<HealthResponse>, Status> {
-        let (namespace, account) = self.workload(&request)?;
+        let (namespace, account) = workload_of(&self.machine(&request)?)?;
         let HealthRequest { name, namespace: claimed, session, healthy, reason } = request.into_inner();
         check_claim("namespace", &claimed, &namespace)?;
         let author = format!("agent {namespace}/{name}");
@@ -369,7 +381,7 @@ impl WorkloadService for AgentService {
         &self,
         request: Request<DeregisterRequest>,
     ) -> Result<Response<DeregisterResponse>, Status> {
-        let (namespace, account) = self.workload(&request)?;
+        let (namespace, account) = workload_of(&self.machine(&request)?)?;
         let DeregisterRequest { name, namespace: claimed, session } = request.into_inner();
         check_claim("namespace", &claimed, &namespace)?;
         let author = format!("agent {namespace}/{name}");

@@ -6,8 +6,10 @@ pub(crate) mod clusters;
 mod connection;
 mod remote_secrets;
 pub(crate) mod report;
+pub(crate) mod root_config_map;
 pub(crate) mod selector;
 pub(crate) mod services;
+pub(crate) mod token_review;
 pub(crate) mod watch;
 
 use tokio_util::sync::CancellationToken;

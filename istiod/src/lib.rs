@@ -163,6 +163,7 @@ impl Member<'_> {
             return Ok(started.thread);
         };
         self.start_maintenance(&started.raft, &issuing, &identity, metrics);
+        tasks.spawn(kubernetes::root_config_map::run(clusters, &started, &issuing, stop));
         let connected = peers.as_ref().map(|peers| peers.connected.clone());
         let liveness = Liveness::new(config.leases, metrics.liveness.clone());
         let lease_task = liveness.clone().run(started.raft.clone(), connected, clock.clone(), stop.clone());
@@ -211,7 +212,7 @@ impl Member<'_> {
         if clients.set(handles.local_clients(ads.balancer.streams())).is_err() {
             tracing::warn!("clients of this member are already registered");
         }
-        let agents = handles.agent_service(fleet.clone(), config.dormancy, stop.clone());
+        let agents = handles.agent_service(fleet.clone(), config.dormancy, self.clusters, stop.clone());
         let api = handles.api(advertised, fleet, self.events(handles), peers);
         let callers = (handles.access.clone(), handles.revoked.clone());
         let gate = Gate::new(ports::operator_access(config)?, callers, clock.clone(), config.rates);

@@ -18,6 +18,8 @@ use crate::authority::IssuingAuthority;
 use crate::cluster::enrol::LocalClients;
 use crate::cluster::members::{Members, Peers};
 use crate::join::AgentService;
+use crate::kubernetes::Clusters;
+use crate::kubernetes::token_review::TokenReviews;
 use crate::liveness::Liveness;
 use crate::replica::Raft;
 use crate::reports::SourceReports;
@@ -63,6 +65,7 @@ impl Handles {
         &self,
         fleet: watch::Receiver<Fleet>,
         dormancy: Duration,
+        clusters: &Clusters,
         stop: CancellationToken,
     ) -> AgentService {
         AgentService {
@@ -75,6 +78,7 @@ impl Handles {
             fleet,
             revoked: self.revoked.clone(),
             dormancy,
+            reviews: TokenReviews::new(clusters.clone()),
             stop,
         }
     }

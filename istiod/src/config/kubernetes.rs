@@ -37,6 +37,8 @@ pub struct Cluster {
     pub config: bool,
     /// Time for which services stay in the mesh after many have vanished at once.
     pub hold: Duration,
+    /// Namespaces whose identities pods of this cluster may obtain. A `*` at the end matches any suffix.
+    pub identity_namespaces: Vec<String>,
 }
 
 impl Cluster {
@@ -53,7 +55,16 @@ impl Cluster {
             revision: DEFAULT_REVISION.to_owned(),
             config: false,
             hold: Duration::from_secs(300),
+            identity_namespaces: vec!["*".to_owned()],
         }
+    }
+
+    /// Returns whether pods of this cluster may obtain the identities of a namespace.
+    #[must_use]
+    pub fn has_identities_in(&self, namespace: &str) -> bool {
+        self.identity_namespaces.iter().any(|pattern| {
+            pattern.strip_suffix('*').map_or(pattern == namespace, |prefix| namespace.starts_with(prefix))
+        })
     }
 
     /// Returns the name of an object of this revision, such as `istio-canary` for `istio`.
@@ -92,6 +103,10 @@ fn read_cluster(reader: &mut Reader, is_first: bool) -> Cluster {
         revision: reader.take(&setting("revision"), base.revision, parse_label),
         config: reader.take(&setting("config"), is_first, parse_bool),
         hold: reader.take(&setting("hold"), base.hold, |text| parse_duration(text, Duration::ZERO)),
+        identity_namespaces: match setting("identityNamespaces") {
+            name if reader.has(&name) => reader.take_list(&name, parse_namespace_pattern),
+            _ => base.identity_namespaces,
+        },
     }
 }
 
@@ -107,6 +122,15 @@ pub(crate) fn parse_cluster_name(text: &str) -> Result<String, String> {
     Err(format!("must be letters, digits, `-`, `_` and `.`, at most 253, this is {text:?}"))
 }
 
+/// Parses the name of a namespace, which may end in `*`.
+pub(crate) fn parse_namespace_pattern(text: &str) -> Result<String, String> {
+    let example = text.strip_suffix('*').map_or_else(|| text.to_owned(), |prefix| format!("{prefix}a"));
+    if grammar::is_label(&example) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("must be the name of a namespace, which may end in `*`, this is {text:?}"))
+}
+
 fn parse_label(text: &str) -> Result<String, String> {
     if grammar::is_label(text) {
         return Ok(text.to_owned());
@@ -117,7 +141,7 @@ fn parse_label(text: &str) -> Result<String, String> {
 /// Writes an item of the list below `sources.kubernetes`.
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, kubeconfig, context, network, domain, namespace, revision, config, hold } = self;
+        let Self { name, kubeconfig, context, network, domain, namespace, revision, config, hold, .. } = self;
         writeln!(f, "  - name: {name:?}")?;
         if let Some(path) = kubeconfig {
             writeln!(f, "    kubeconfig: {}", Value::from(path.display().to_string()))?;
@@ -127,6 +151,7 @@ impl fmt::Display for Cluster {
         }
         writeln!(f, "    network: {}\n    domain: {domain:?}", Value::from(network.as_str()))?;
         writeln!(f, "    namespace: {namespace:?}\n    revision: {revision:?}")?;
+        writeln!(f, "    identityNamespaces: {}", Value::from(self.identity_namespaces.clone()))?;
         writeln!(f, "    config: {config}\n    hold: {}", DisplayDuration(*hold))
     }
 }
@@ -145,7 +170,7 @@ mod tests {
     #[test]
     fn only_the_first_cluster_provides_configuration_by_default() {
         let config =
-            parse("[{}, {name: west, kubeconfig: /k, context: 'a:b', network: n, hold: 1m}]").unwrap();
+            parse("[{}, {name: west, kubeconfig: /k, context: 'a:b', network: n, hold: 1m, identityNamespaces: []}]").unwrap();
         let found: Vec<_> = config.kubernetes.iter().map(|c| (c.name.as_str(), c.config)).collect();
         assert_eq!(found, [("Kubernetes", true), ("west", false)]);
         assert_eq!(Config::parse("f", &config.to_string()).unwrap(), config);
@@ -158,6 +183,10 @@ mod tests {
             ("[a]", "f:4:16: sources.kubernetes: must be a map of settings"),
             ("[{name: a}, {name: a}]", "f:4:34: sources.kubernetes.name: must be unique"),
             ("[{name: default}]", "f:4:23: sources.kubernetes.name: must not be"),
+            (
+                "[{identityNamespaces: [a*b]}]",
+                "f:4:38: sources.kubernetes.identityNamespaces: must be the name",
+            ),
             ("[{context: a}]", "f:4:26: sources.kubernetes.context: needs kubeconfig"),
             ("[{kubeConfg: a}]", "f:4:17: sources.kubernetes.kubeConfg: unknown setting"),
         ] {

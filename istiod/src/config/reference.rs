@@ -210,6 +210,11 @@ pub const SETTINGS: &[Setting] = &[
         "whether custom resources, MeshConfig and remote secrets are read from the cluster; by default only from the first",
     ),
     setting(
+        "sources.kubernetes.identityNamespaces",
+        "",
+        "namespaces whose identities pods of the cluster may obtain; a * at the end matches any suffix. All by default",
+    ),
+    setting(
         "sources.kubernetes.hold",
         "",
         "time for which services stay in the mesh after many have vanished at once; 5m by default",

@@ -15,14 +15,23 @@ use tokio_util::sync::CancellationToken;
 use super::clusters::{Cluster, Clusters};
 use super::connection::{self, Credentials};
 use super::watch::{Event, watch};
-use crate::config::kubernetes::{Cluster as Settings, parse_cluster_name};
+use crate::config::kubernetes::{Cluster as Settings, parse_cluster_name, parse_namespace_pattern};
 
 const LABEL: &str = "istio/multiCluster=true";
+/// Annotation of a Secret with `identityNamespaces` of its clusters, separated by commas.
+const IDENTITY_NAMESPACES: &str = "mesh.istio.io/identity-namespaces";
 /// Name of this part in the reports of a cluster.
 const PART: &str = "remote secrets";
 
-/// Kubeconfigs by cluster name.
-type Kubeconfigs = BTreeMap<String, Vec<u8>>;
+/// Clusters of a Secret by name.
+type Kubeconfigs = BTreeMap<String, Remote>;
+
+/// Cluster as its Secret describes it.
+#[derive(Clone, PartialEq, Eq)]
+struct Remote {
+    kubeconfig: Vec<u8>,
+    identity_namespaces: Option<String>,
+}
 
 /// Adds and removes the clusters of remote secrets until `stop`.
 pub(super) async fn run(clusters: Clusters, stop: CancellationToken) {
@@ -40,7 +49,7 @@ async fn follow(clusters: &Clusters, home: &Cluster) {
     let api: Api<Secret> = Api::namespaced(home.client.clone(), &home.settings.namespace);
     let mut events = pin!(watch(api, watcher::Config::default().labels(LABEL)));
     let mut secrets: BTreeMap<String, Kubeconfigs> = BTreeMap::new();
-    let mut connected: BTreeMap<String, (Vec<u8>, CancellationToken)> = BTreeMap::new();
+    let mut connected: BTreeMap<String, (Remote, CancellationToken)> = BTreeMap::new();
     let mut connections = FuturesUnordered::new();
     loop {
         let event = tokio::select! {
@@ -67,20 +76,21 @@ async fn follow(clusters: &Clusters, home: &Cluster) {
         }
         // If several Secrets name a cluster, the first one holds.
         let wanted: BTreeMap<_, _> = secrets.values().rev().flatten().collect();
-        let is_outdated = |name: &String, (text, _): &mut (Vec<u8>, _)| wanted.get(name) != Some(&&*text);
+        let is_outdated = |name: &String, (remote, _): &mut (Remote, _)| wanted.get(name) != Some(&&*remote);
         connected.extract_if(.., is_outdated).for_each(|(_, (_, end))| end.cancel());
         let mut problems = Vec::new();
-        for (name, text) in wanted {
+        for (name, remote) in wanted {
             if connected.contains_key(name) {
                 continue;
             }
-            match parse(name, text) {
+            let settings = remote_settings(&home.settings, name, remote);
+            match settings.and_then(|settings| Ok((settings, parse(name, &remote.kubeconfig)?))) {
                 Err(problem) => problems.push(format!("remote secret of cluster {name}: {problem}")),
                 // A cluster in the settings takes precedence over its remote secret.
-                Ok(kubeconfig) => {
-                    if let Some(slot) = clusters.add(remote_settings(&home.settings, name)) {
+                Ok((settings, kubeconfig)) => {
+                    if let Some(slot) = clusters.add(settings) {
                         let end = CancellationToken::new();
-                        connected.insert(name.clone(), (text.clone(), end.clone()));
+                        connected.insert(name.clone(), (remote.clone(), end.clone()));
                         connections.push(connection::maintain(
                             slot,
                             Credentials::Secret(Box::new(kubeconfig)),
@@ -98,12 +108,30 @@ async fn follow(clusters: &Clusters, home: &Cluster) {
 
 fn entry(secret: Secret) -> (String, Kubeconfigs) {
     let name = secret.name_any();
-    (name, secret.data.into_iter().flatten().map(|(cluster, text)| (cluster, text.0)).collect())
+    let namespaces = secret.annotations().get(IDENTITY_NAMESPACES).cloned();
+    let remote = |kubeconfig| Remote { kubeconfig, identity_namespaces: namespaces.clone() };
+    (name, secret.data.into_iter().flatten().map(|(cluster, text)| (cluster, remote(text.0))).collect())
 }
 
-fn remote_settings(home: &Settings, name: &str) -> Settings {
+fn remote_settings(home: &Settings, name: &str, remote: &Remote) -> Result<Settings, String> {
+    let identity_namespaces = match &remote.identity_namespaces {
+        Some(list) => {
+            let patterns = list.split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
+            let parsed: Result<_, _> = patterns.map(parse_namespace_pattern).collect();
+            parsed.map_err(|error| format!("annotation {IDENTITY_NAMESPACES}: {error}"))?
+        }
+        None => home.identity_namespaces.clone(),
+    };
     let (name, network) = (name.to_owned(), String::new());
-    Settings { name, kubeconfig: None, context: None, network, config: false, ..home.clone() }
+    Ok(Settings {
+        name,
+        kubeconfig: None,
+        context: None,
+        network,
+        config: false,
+        identity_namespaces,
+        ..home.clone()
+    })
 }
 
 /// Parses the kubeconfig of a remote secret. Whoever writes the Secret must not be able to make istiod run a
@@ -160,5 +188,16 @@ mod tests {
             let error = check(cluster, user).unwrap_err();
             assert!(error.starts_with(field) && !error.contains("[secret"), "{error}");
         }
+    }
+
+    #[test]
+    fn an_annotation_limits_the_identities_of_a_remote_cluster() {
+        let allows_shop = |list: Option<&str>| {
+            let remote = Remote { kubeconfig: Vec::new(), identity_namespaces: list.map(str::to_owned) };
+            let settings = remote_settings(&Settings::new("east"), "west", &remote);
+            settings.ok().map(|settings| settings.has_identities_in("shop"))
+        };
+        let found = [None, Some("bank, sh*"), Some("bank"), Some(""), Some("*op")].map(allows_shop);
+        assert_eq!(found, [Some(true), Some(true), Some(false), Some(false), None]);
     }
 }
