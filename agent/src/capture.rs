@@ -1,10 +1,10 @@
-//! Redirection of a machine's TCP connections to the proxy, with a table of nftables.
+//! Redirection of the TCP connections of a machine or pod to the proxy, with a table of nftables.
 //!
 //! [`CaptureRules`] is formatted as one script, which nft applies in one transaction. `delete table inet
 //! istio` removes all rules. Their order is that of `istio-iptables`: traffic of the proxy, which is
 //! recognized by its user, is not redirected. An exception is its traffic to an address of this machine,
 //! which is treated as inbound. Traffic of the proxy to the application comes from [`PASSTHROUGH_SOURCES`]
-//! and is not redirected. SSH and the ports of the agent are never redirected.
+//! and is not redirected. The ports for probes and metrics are never redirected.
 //!
 //! The rules stay while the agent restarts. Connections are refused meanwhile, and never pass in clear text.
 //! When the machine boots, the rules are installed before its network is up ([`CaptureRules::booting`]). A
@@ -12,10 +12,12 @@
 //! the kernel knows, such as the last ones to a proxy that was killed, and connections that begin while rules
 //! are replaced.
 
+mod loopback;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::iter;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV4};
 use std::str::FromStr;
 
 use crate::external_command::{CommandError, run, succeeds};
@@ -23,8 +25,15 @@ use crate::external_command::{CommandError, run, succeeds};
 /// Default port at which the proxy accepts inbound traffic.
 pub const INBOUND_PORT: u16 = 15006;
 
-/// Local ports that are never redirected: SSH, and those of the agent (Istio, "Ports used by the sidecar").
-const NEVER_REDIRECTED: [u16; 7] = [22, 15000, 15008, 15014, 15020, 15021, 15090];
+/// Local ports that are never redirected: those for probes and metrics (Istio, "Ports used by the sidecar").
+const NEVER_REDIRECTED: [u16; 3] = [15020, 15021, 15090];
+
+/// Local ports that are not redirected on machines: SSH, and further ones of the mesh.
+pub(crate) const MACHINE_PORTS: [u16; 4] = [22, 15000, 15008, 15014];
+
+/// Address that rules with [`CaptureRules::validation`] redirect to the same port of `127.0.0.1`. A process
+/// without privileges can tell by it that the rules are installed.
+pub(crate) const VALIDATION_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(127, 0, 0, 7), 15002);
 
 /// Source addresses with which the proxy and probes connect to the application. The IPv6 address must be
 /// added to the loopback device.
@@ -74,6 +83,26 @@ impl fmt::Display for AddressBlock {
     }
 }
 
+/// Name of a network interface. A `+` at its end stands for any suffix, as in iptables.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Interface(String);
+
+/// Error for a text that is not the name of an interface.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("not the name of an interface; write one like `eth1` or `net+`")]
+pub struct InvalidInterface;
+
+impl FromStr for Interface {
+    type Err = InvalidInterface;
+
+    fn from_str(text: &str) -> Result<Self, InvalidInterface> {
+        let name = text.strip_suffix('+').unwrap_or(text);
+        let is_plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        let is_valid = is_plain && !name.is_empty() && text.len() <= 15;
+        is_valid.then(|| Self(text.replace('+', "*"))).ok_or(InvalidInterface)
+    }
+}
+
 /// Traffic to redirect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CaptureRules {
@@ -85,14 +114,22 @@ pub struct CaptureRules {
     pub inbound_port: u16,
     /// Port at which the agent answers DNS queries; if `None`, they are not redirected.
     pub dns: Option<u16>,
+    /// Local ports that are redirected; all if `None`.
+    pub include_inbound: Option<BTreeSet<u16>>,
     /// Local ports that are not redirected.
     pub exclude_inbound: BTreeSet<u16>,
     /// Remote ports that are not redirected.
     pub exclude_outbound: BTreeSet<u16>,
-    /// Addresses to which traffic is redirected; all if empty.
-    pub include: Vec<AddressBlock>,
+    /// Remote ports that are redirected also for addresses outside `include`.
+    pub include_outbound: BTreeSet<u16>,
+    /// Addresses to which traffic is redirected; all if `None`.
+    pub include: Option<Vec<AddressBlock>>,
     /// Addresses to which traffic is not redirected.
     pub exclude: Vec<AddressBlock>,
+    /// Interfaces whose traffic is not redirected.
+    pub exclude_interfaces: Vec<Interface>,
+    /// True if processes without privileges can check that the rules are installed.
+    pub validation: bool,
     /// True for the time between the start of the network and that of the agent: DNS queries are not
     /// redirected to it, and traffic that the machine needs to boot is not redirected at all.
     pub booting: bool,
@@ -122,12 +159,22 @@ impl CaptureRules {
 
     fn inbound(&self) -> Vec<String> {
         let never: BTreeSet<u16> = self.exclude_inbound.iter().copied().chain(NEVER_REDIRECTED).collect();
-        vec![
+        let mut rules: Vec<String> = self.excluded_interfaces("iifname").collect();
+        rules.extend([
             "meta l4proto != tcp return".to_owned(),
             "fib daddr type != local return".to_owned(),
             format!("tcp dport {} return", set(&never)),
-            format!("meta l4proto tcp redirect to :{}", self.inbound_port),
-        ]
+        ]);
+        let selected = match &self.include_inbound {
+            None => Some("meta l4proto tcp".to_owned()),
+            Some(ports) => (!ports.is_empty()).then(|| format!("tcp dport {}", set(ports))),
+        };
+        rules.extend(selected.map(|selected| format!("{selected} redirect to :{}", self.inbound_port)));
+        rules
+    }
+
+    fn excluded_interfaces(&self, key: &'static str) -> impl Iterator<Item = String> {
+        self.exclude_interfaces.iter().map(move |Interface(name)| format!("{key} \"{name}\" return"))
     }
 
     fn outbound(&self) -> Vec<String> {
@@ -146,7 +193,11 @@ impl CaptureRules {
             format!("oif lo meta skuid {user} ip daddr != 127.0.0.0/8 {redirect} :{inbound_port}"),
             format!("oif lo meta skuid {user} ip6 daddr != ::1 {redirect} :{inbound_port}"),
         ];
-        let before = dns.chain(self.not_captured()).chain(to_itself);
+        let (address, port) = (VALIDATION_ADDRESS.ip(), VALIDATION_ADDRESS.port());
+        let validation =
+            self.validation.then(|| format!("ip daddr {address} tcp dport {port} redirect to :{port}"));
+        let first = validation.into_iter().chain(self.excluded_interfaces("oifname"));
+        let before = first.chain(dns).chain(self.not_captured()).chain(to_itself);
         before.chain(self.leaving(&format!("{redirect} :{outbound_port}"))).collect()
     }
 
@@ -154,7 +205,8 @@ impl CaptureRules {
         // Packets of the kernel have no user. They tell peers that a connection is gone.
         let drop = format!("meta skuid != {} ct state invalid,new drop", self.user);
         let redirected = iter::once("ct status dnat return".to_owned());
-        self.not_captured().chain(redirected).chain(self.leaving(&drop)).collect()
+        let spared = self.excluded_interfaces("oifname").chain(self.not_captured());
+        spared.chain(redirected).chain(self.leaving(&drop)).collect()
     }
 
     fn not_captured(&self) -> impl Iterator<Item = String> + use<> {
@@ -171,10 +223,12 @@ impl CaptureRules {
             rules.push(format!("tcp dport {} return", set(&NEEDED_TO_BOOT.into())));
             rules.extend(CLOUD_METADATA.map(|addresses| format!("meta skuid 0 {addresses} return")));
         }
-        if self.include.is_empty() {
-            rules.push(action.to_owned());
-        } else {
-            rules.extend(self.include.iter().map(|block| format!("{block} {action}")));
+        if !self.include_outbound.is_empty() {
+            rules.push(format!("tcp dport {} {action}", set(&self.include_outbound)));
+        }
+        match &self.include {
+            None => rules.push(action.to_owned()),
+            Some(blocks) => rules.extend(blocks.iter().map(|block| format!("{block} {action}"))),
         }
         rules
     }
@@ -189,9 +243,7 @@ impl CaptureRules {
             return Ok(());
         }
         // This fails on machines without IPv6, which need no such address.
-        if let Err(error) =
-            run("ip", &["-6", "addr", "replace", &ipv6_passthrough_source(), "dev", "lo", "nodad"], "")
-        {
+        if let Err(error) = loopback::add(PASSTHROUGH_SOURCES.1) {
             tracing::debug!(%error, "failed to add loopback address, IPv6 may be disabled");
         }
         run("nft", &["-f", "-"], &self.text())
@@ -200,15 +252,11 @@ impl CaptureRules {
     /// Removes the rules, if there are any. Blocks.
     pub fn remove() -> Result<(), CommandError> {
         run("nft", &["-f", "-"], &format!("{TABLE}\ndelete {TABLE}\n"))?;
-        if let Err(error) = run("ip", &["-6", "addr", "del", &ipv6_passthrough_source(), "dev", "lo"], "") {
+        if let Err(error) = loopback::remove(PASSTHROUGH_SOURCES.1) {
             tracing::debug!(%error, "failed to remove loopback address");
         }
         Ok(())
     }
-}
-
-fn ipv6_passthrough_source() -> String {
-    format!("{}/128", PASSTHROUGH_SOURCES.1)
 }
 
 fn set(ports: &BTreeSet<u16>) -> String {
@@ -226,9 +274,13 @@ mod tests {
             outbound_port: 15001,
             inbound_port: INBOUND_PORT,
             dns: None,
-            exclude_inbound: [2222].into(),
+            include_inbound: None,
+            exclude_inbound: MACHINE_PORTS.into_iter().chain([2222]).collect(),
             exclude_outbound: BTreeSet::new(),
-            include: Vec::new(),
+            include_outbound: BTreeSet::new(),
+            include: None,
+            exclude_interfaces: Vec::new(),
+            validation: false,
             exclude: vec!["169.254.169.254/32".parse().unwrap()],
             booting: false,
         }
@@ -284,7 +336,7 @@ table inet istio {
 
     #[test]
     fn only_included_addresses_are_redirected() {
-        let include = vec!["10.0.0.0/8".parse().unwrap(), "fd00::/8".parse().unwrap()];
+        let include = Some(vec!["10.0.0.0/8".parse().unwrap(), "fd00::/8".parse().unwrap()]);
         let text = CaptureRules { include, exclude_outbound: [25, 587].into(), ..plan() }.text();
         assert!(
             text.contains(

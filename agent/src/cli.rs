@@ -1,8 +1,9 @@
 //! Command line of the agent.
 
 mod installed;
+mod pod;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{ErrorKind, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use proxy::telemetry::LogLevel;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::ShutdownSignals;
-use crate::capture::{AddressBlock, CaptureRules, INBOUND_PORT};
+use crate::capture::{AddressBlock, CaptureRules, INBOUND_PORT, MACHINE_PORTS};
 use crate::config::{Config, DataPlane, ProxySettings, loopback_block};
 use crate::dns::Dns;
 use crate::dns::upstreams::Domains;
@@ -58,6 +59,8 @@ enum Command {
     /// Let systemd-resolved resolve names of the mesh with this agent; needs root
     #[command(subcommand)]
     Resolved(Resolved),
+    #[command(flatten)]
+    Pod(pod::Command),
 }
 
 #[derive(Debug, Clone, Subcommand)]
@@ -220,9 +223,12 @@ struct Secrets {
 /// Runs the program, and returns its exit code: 64 for an invalid configuration, 1 for other errors.
 #[must_use]
 pub fn main(cli: Cli) -> ExitCode {
+    let (level, json) =
+        if let Command::Pod(command) = &cli.command { command.log_settings() } else { (None, false) };
     // In tests, the log of the process may exist already.
-    let log = proxy::telemetry::init(&cli.log_level, false).ok();
+    let log = proxy::telemetry::init(level.unwrap_or(&cli.log_level), json).ok();
     let config = match cli.command {
+        Command::Pod(command) => return done(command.run(log), "command failed"),
         Command::Join(join) => return done(join.join(), "failed to join the mesh"),
         Command::Serve(serve) => serve.config(),
         Command::Run(run) => run.config(),
@@ -273,15 +279,20 @@ fn capture(command: Capture) -> ExitCode {
 
 impl Rules {
     fn plan(self) -> CaptureRules {
+        let spared = ssh::ports(Path::new("/")).into_iter().chain(MACHINE_PORTS);
         CaptureRules {
             user: self.user,
             outbound_port: self.outbound_port,
             inbound_port: self.inbound_port,
             dns: self.dns,
-            exclude_inbound: self.exclude_inbound.into_iter().chain(ssh::ports(Path::new("/"))).collect(),
+            include_inbound: None,
+            exclude_inbound: self.exclude_inbound.into_iter().chain(spared).collect(),
             exclude_outbound: self.exclude_outbound.into_iter().collect(),
-            include: self.include,
+            include_outbound: BTreeSet::new(),
+            include: Some(self.include).filter(|blocks| !blocks.is_empty()),
             exclude: self.exclude,
+            exclude_interfaces: Vec::new(),
+            validation: false,
             booting: self.boot,
         }
     }

@@ -190,7 +190,7 @@ fn address(endpoint: &str) -> anyhow::Result<Address> {
     Address::parse(endpoint).with_context(|| format!("`{endpoint}` is not HOST:PORT"))
 }
 
-fn text(value: &str) -> Value {
+pub(crate) fn text(value: &str) -> Value {
     Value { kind: Some(Kind::StringValue(value.to_owned())) }
 }
 

@@ -8,10 +8,12 @@
 //! - [`dns`], [`resolved`]: DNS server for names of the mesh, and its registration with systemd-resolved
 //! - [`capture`]: redirection of the machine's traffic to the proxy
 //! - [`secrets`]: certificates for a stock Envoy
+//! - [`pod`], [`cni`]: the sidecar of a Kubernetes pod, and the node agent that captures the traffic of pods
 //! - [`external_command`]: programs of the system that the agent runs
 
 pub mod capture;
 pub mod cli;
+pub mod cni;
 pub mod config;
 pub mod control_plane;
 pub mod dns;
@@ -19,6 +21,7 @@ mod expiry;
 pub mod external_command;
 pub mod join;
 pub mod members;
+pub mod pod;
 pub mod probe;
 pub mod register;
 pub mod resolved;

@@ -203,7 +203,7 @@ fn report(health: &watch::Sender<Option<Health>>, changed: Health) {
 }
 
 /// Carries out one check.
-async fn check_once(place: &ApplicationAddress, probe: &Probe) -> Outcome {
+pub(crate) async fn check_once(place: &ApplicationAddress, probe: &Probe) -> Outcome {
     let check = async {
         match &probe.check {
             Check::Http(get) => network::http(place, get).await,

@@ -27,6 +27,30 @@ pub struct Table {
     wildcards: BTreeMap<String, Vec<IpAddr>>,
     /// Domain of the mesh. Names in it that are not in the table do not exist.
     domain: String,
+    resolver: Resolver,
+}
+
+/// Resolver of the application, which decides about names that the mesh does not have.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Resolver {
+    /// No other server knows names in the domain of the mesh.
+    #[default]
+    Machine,
+    /// The DNS server of the cluster knows further names and record types in the domain of the mesh.
+    Pod {
+        /// First search domain, which the resolver appends to most names before it tries them as they are.
+        search: Option<String>,
+    },
+}
+
+impl Resolver {
+    /// Returns the resolver of a pod with this resolv.conf(5).
+    #[must_use]
+    pub fn of_pod(resolv_conf: &str) -> Self {
+        let mut lines = resolv_conf.lines().rev().map(str::split_whitespace);
+        let search = lines.find_map(|mut words| if words.next()? == "search" { words.next() } else { None });
+        Self::Pod { search: search.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase()) }
+    }
 }
 
 /// Result of looking up a name.
@@ -54,11 +78,28 @@ impl Table {
         table
     }
 
+    /// Returns the same names for another resolver.
+    #[must_use]
+    pub fn with_resolver(self, resolver: Resolver) -> Self {
+        Self { resolver, ..self }
+    }
+
+    /// Returns the addresses of a name to which a pod's resolver has appended its first search domain. This
+    /// saves the queries for all search domains. Short forms of services are left to the cluster, because
+    /// `a.b` below the search domain may be pod `a` of service `b`.
+    fn find_expanded(&self, name: &str) -> Option<&Vec<IpAddr>> {
+        let Resolver::Pod { search: Some(search) } = &self.resolver else { return None };
+        let host = name.strip_suffix(search.as_str())?.strip_suffix('.')?;
+        let is_short =
+            ["svc.", ""].iter().any(|svc| self.exact.contains_key(&format!("{host}.{svc}{}", self.domain)));
+        self.exact.get(host).filter(|_| host.contains('.') && !is_short)
+    }
+
     /// Looks up a name, in lower case and without the last dot. An exact match comes first, then the longest
     /// matching wildcard.
     #[must_use]
     pub fn find(&self, name: &str) -> Lookup<'_> {
-        if let Some(addresses) = self.exact.get(name) {
+        if let Some(addresses) = self.exact.get(name).or_else(|| self.find_expanded(name)) {
             return Lookup::Addresses(addresses);
         }
         let parents = std::iter::successors(name.split_once('.'), |(_, rest)| rest.split_once('.'));
@@ -76,7 +117,13 @@ impl Table {
         let below = |domain: &str| {
             name.strip_suffix(domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
         };
-        !self.domain.is_empty() && below(&self.domain)
+        self.resolver == Resolver::Machine && !self.domain.is_empty() && below(&self.domain)
+    }
+
+    /// Returns true once the control plane has sent names, to this process or an earlier one.
+    #[must_use]
+    pub fn is_loaded(&self) -> bool {
+        !self.domain.is_empty()
     }
 
     /// Returns the number of names.
@@ -114,6 +161,13 @@ impl WatchedNames {
         Self { request, table: watch::Sender::new(table), store }
     }
 
+    /// Answers for another resolver.
+    #[must_use]
+    pub fn with_resolver(self, resolver: Resolver) -> Self {
+        self.table.send_modify(|table| table.resolver = resolver);
+        self
+    }
+
     /// Returns a receiver of the current names.
     #[must_use]
     pub fn table(&self) -> watch::Receiver<Table> {
@@ -127,7 +181,7 @@ impl WatchedNames {
 
     async fn on_names(&self, received: Names) {
         let bytes = received.encode_to_vec();
-        let table = Table::new(received);
+        let table = Table::new(received).with_resolver(self.table.borrow().resolver.clone());
         if *self.table.borrow() == table {
             return;
         }
@@ -211,5 +265,25 @@ pub(crate) mod tests {
         let again = WatchedNames::load(WatchNamesRequest::default(), store());
         assert_eq!(*again.table().borrow(), *followed.table().borrow());
         assert_eq!(again.table().borrow().len(), 1);
+    }
+
+    #[test]
+    fn pods_leave_unknown_names_to_the_cluster_and_skip_search_domains() {
+        let name =
+            |host: &str| wire::mesh::Name { host: host.to_owned(), addresses: vec!["10.0.0.1".to_owned()] };
+        let names = ["db.service.consul", "a.b", "a.b.svc", "a.b.svc.cluster.local"].map(name).to_vec();
+        let resolver =
+            Resolver::of_pod("nameserver 10.0.0.10\nsearch shop.svc.cluster.local cluster.local\n");
+        let table = Table::new(Names { names, domain: "cluster.local".to_owned() }).with_resolver(resolver);
+        for (name, is_answered) in [
+            ("a.b.svc.cluster.local", true),
+            ("db.service.consul", true),
+            ("db.service.consul.shop.svc.cluster.local", true),
+            ("a.b.shop.svc.cluster.local", false),
+            ("web-0.web.shop.svc.cluster.local", false),
+            ("example.com.shop.svc.cluster.local", false),
+        ] {
+            assert_eq!(table.find(name) != Lookup::NotInMesh, is_answered, "{name}");
+        }
     }
 }

@@ -41,6 +41,12 @@ pub struct ApplicationAddress {
 }
 
 impl ApplicationAddress {
+    /// Connects to a port of the application, past the proxy.
+    pub(crate) async fn connect(&self, port: u16) -> io::Result<TcpStream> {
+        let (host, port) = self.target("", port);
+        dial(self, &host, port).await
+    }
+
     /// Returns the destination of a probe. A probe without a host checks the application: at the address to
     /// which its port is forwarded; else, with capture, at the workload's address, as Istio's agent does;
     /// else at the loopback address, because the proxy may listen at the workload's.
