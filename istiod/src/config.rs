@@ -30,6 +30,7 @@ pub mod kubernetes;
 mod leases;
 mod reader;
 mod reference;
+pub mod webhooks;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -101,6 +102,7 @@ pub struct Config {
     pub consul: Option<consul::Consul>,
     /// Kubernetes clusters of the mesh.
     pub kubernetes: Vec<kubernetes::Cluster>,
+    pub webhooks: webhooks::Webhooks,
     /// Fetching of the keys of token issuers.
     pub jwks: jwks::Jwks,
     pub backups: Option<backup::Backups>,
@@ -280,6 +282,7 @@ impl Config {
             folders: Vec::new(),
             consul: None,
             kubernetes: Vec::new(),
+            webhooks: webhooks::Webhooks::default(),
             jwks: jwks::Jwks::default(),
             backups: None,
             log_level: "info".to_owned(),
@@ -295,6 +298,7 @@ impl Config {
         let bound = [self.xds.ip(), self.admin.ip()].into_iter().filter(|ip| !ip.is_unspecified());
         let mut names: Vec<String> = self.admin_names.iter().cloned().chain(host).collect();
         names.extend(bound.map(|ip| ip.to_string()));
+        names.extend(self.webhooks.names(&self.kubernetes));
         names.sort_unstable();
         names.dedup();
         names
@@ -393,6 +397,7 @@ fn read_settings(reader: &mut Reader) -> Config {
         folders: reader.take_list("sources.files", |text| Ok(text.into())),
         consul: consul::read(reader),
         kubernetes: kubernetes::read(reader),
+        webhooks: webhooks::read(reader),
         jwks: jwks::read(reader),
         backups: backup::read(reader),
         log_level: reader.take("log.level", base.log_level, level),
@@ -560,7 +565,7 @@ impl fmt::Display for Config {
             writeln!(f, "  kubernetes:")?;
             self.kubernetes.iter().try_for_each(|cluster| write!(f, "{cluster}"))?;
         }
-        write!(f, "{}", self.jwks)?;
+        write!(f, "{}{}", self.webhooks, self.jwks)?;
         if let Some(backups) = &self.backups {
             write!(f, "{backups}")?;
         }

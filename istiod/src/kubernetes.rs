@@ -2,8 +2,10 @@
 //!
 //! Every member is connected to all [`Clusters`]. The leader imports their [`services`].
 
+mod admission;
 pub(crate) mod clusters;
 mod connection;
+pub(crate) mod injection;
 mod remote_secrets;
 pub(crate) mod report;
 pub(crate) mod root_config_map;
@@ -11,6 +13,8 @@ pub(crate) mod selector;
 pub(crate) mod services;
 pub(crate) mod token_review;
 pub(crate) mod watch;
+pub(crate) mod webhook;
+mod webhook_configurations;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

@@ -171,6 +171,7 @@ impl Member<'_> {
         background::start(config, &started, &metrics.sources, clock, tasks, stop);
         let import = kubernetes::services::Import::new(clusters, &started, clock, &metrics.kubernetes);
         tasks.spawn(import.run(stop.clone()));
+        self.open_webhooks(&started, &identity, metrics).await?;
 
         // Pushes to proxies.
         let Started { raft, updates, snapshots, access, revoked, thread, .. } = started;
@@ -223,6 +224,36 @@ impl Member<'_> {
         tasks.spawn(supervisor::run(raft.clone(), stop.clone()));
         ready.send_replace(Readiness::Ready);
         Ok(())
+    }
+
+    /// Opens the port for the admission webhooks of Kubernetes, if it is configured.
+    async fn open_webhooks(
+        self,
+        started: &Started,
+        identity: &IdentityWatch,
+        metrics: &Metrics,
+    ) -> anyhow::Result<()> {
+        let Self { config, clusters, tasks, stop, .. } = self;
+        let (Some(address), Some(first)) = (config.webhooks.address, config.kubernetes.first()) else {
+            return Ok(());
+        };
+        let listener = listen(config, "webhooks", address).await?;
+        tracing::info!(address = %listener.local_addr()?, "webhook server listening");
+        let webhooks = kubernetes::webhook::Webhooks {
+            clusters: clusters.clone(),
+            default_cluster: first.name.clone(),
+            injection: kubernetes::injection::Injection::new(metrics.injection.clone()),
+            snapshots: started.snapshots.clone(),
+        };
+        tasks.spawn(webhooks.clone().run(started.raft.status(), identity.clone(), stop.clone()));
+        ports::serve_tls(
+            listener,
+            identity.clone(),
+            ca::tls::ClientAuth::None,
+            webhooks.router(),
+            tasks,
+            stop,
+        )
     }
 
     /// Starts to record the events of this member.

@@ -119,26 +119,40 @@ pub fn serve_operators(
     let router = rest::router(api, gate);
     match identity {
         None => serve(listener, router, tasks, stop),
-        Some(identity) => {
-            let config = ca::tls::server_config(identity, ClientAuth::Optional, &[b"h2", b"http/1.1"])?;
-            let mut connections =
-                accept::incoming(listener, ServerContext::from(config), tasks, stop.clone());
-            let (tasks, stop) = (tasks.clone(), stop.clone());
-            tasks.clone().spawn(async move {
-                let open = Connections::default();
-                while let Some((Some(Ok(connection)), permit)) =
-                    stop.run_until_cancelled(open.accept(connections.next())).await
-                {
-                    let certificates = connection.peer().clone();
-                    let stream = connection.into_stream();
-                    let address = stream.get_ref().0.peer_addr().ok();
-                    let router = router.clone().layer(Extension(Peer { address, certificates }));
-                    spawn_connection(stream, router, (&open, permit), &tasks);
-                }
-                open.close().await;
-            });
-        }
+        Some(identity) => serve_tls(listener, identity, ClientAuth::Optional, router, tasks, stop)?,
     }
+    Ok(())
+}
+
+/// Serves HTTP over TLS with the member's current certificate.
+///
+/// # Errors
+///
+/// Returns an error if TLS cannot be set up.
+pub(crate) fn serve_tls(
+    listener: TcpListener,
+    identity: IdentityWatch,
+    client_auth: ClientAuth,
+    router: Router,
+    tasks: &TaskTracker,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let config = ca::tls::server_config(identity, client_auth, &[b"h2", b"http/1.1"])?;
+    let mut connections = accept::incoming(listener, ServerContext::from(config), tasks, stop.clone());
+    let (tasks, stop) = (tasks.clone(), stop.clone());
+    tasks.clone().spawn(async move {
+        let open = Connections::default();
+        while let Some((Some(Ok(connection)), permit)) =
+            stop.run_until_cancelled(open.accept(connections.next())).await
+        {
+            let certificates = connection.peer().clone();
+            let stream = connection.into_stream();
+            let address = stream.get_ref().0.peer_addr().ok();
+            let router = router.clone().layer(Extension(Peer { address, certificates }));
+            spawn_connection(stream, router, (&open, permit), &tasks);
+        }
+        open.close().await;
+    });
     Ok(())
 }
 

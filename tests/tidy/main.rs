@@ -20,10 +20,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("registry", &["ca", "re2"]),
     ("wire", &[]),
     ("xds", &["ca", "registry", "wire"]),
-    ("istiod", &["ca", "registry", "wire", "xds"]),
+    ("inject", &["gotemplate", "registry"]),
+    ("istiod", &["ca", "registry", "wire", "xds", "inject"]),
     ("proxy", &["ca", "re2", "wire"]),
     ("agent", &["ca", "proxy", "wire"]),
-    ("istioctl", &["ca", "registry", "wire", "xds", "istiod", "agent", "proxy", "gotemplate"]),
+    ("istioctl", &["ca", "registry", "wire", "xds", "istiod", "agent", "proxy", "gotemplate", "inject"]),
     ("tests", &["ca", "registry", "wire", "xds", "istiod", "agent", "proxy"]),
     ("fuzz", &["ca", "registry", "wire", "xds", "istiod", "agent", "proxy"]),
 ];

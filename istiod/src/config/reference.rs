@@ -62,6 +62,11 @@ pub const SETTINGS: &[Setting] = &[
     ),
     setting("metrics.address", "0.0.0.0:15014", "listen address of /metrics"),
     setting(
+        "webhooks.address",
+        "",
+        "listen address of the admission webhooks for Kubernetes, usually 0.0.0.0:15017; without it, the port is not opened",
+    ),
+    setting(
         "ca.directory",
         "",
         "folder of a plugged-in authority with ca-cert.pem, ca-key.pem, cert-chain.pem and root-cert.pem, or tls.crt, tls.key and ca.crt",
