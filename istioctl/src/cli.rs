@@ -1,6 +1,7 @@
 //! Commands and flags, with their help texts.
 
 mod duration;
+pub(crate) mod install;
 mod operate;
 
 use std::path::PathBuf;
@@ -9,10 +10,14 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use self::duration::duration;
+pub(crate) use self::install::Kubeconfig;
 pub(crate) use self::operate::{
     Audit, Backup, Diff, DryRun, History, HistoryCommand, Members, Nodes, Restore, Rollback, Sealing, Stale,
 };
 use crate::output::Output;
+
+/// Admin API of a control plane on this machine.
+pub(crate) const DEFAULT_SERVER: &str = "http://127.0.0.1:15080";
 
 /// Command line of the service mesh
 #[derive(Debug, Parser)]
@@ -31,10 +36,11 @@ pub(crate) struct Cli {
 }
 
 /// Address and credentials of the admin API
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Server {
-    /// URL of the admin API of the control plane
-    #[arg(long, global = true, env = "ISTIOCTL_SERVER", default_value = "http://127.0.0.1:15080")]
+    /// URL of the admin API of the control plane, or `kubernetes[://NAMESPACE[/REVISION]]` for one in a
+    /// cluster, which --kubeconfig and --context imply
+    #[arg(long, global = true, env = "ISTIOCTL_SERVER", default_value = DEFAULT_SERVER)]
     pub(crate) server: String,
     /// Bearer token for the admin API
     #[arg(long, global = true, env = "ISTIOCTL_TOKEN", hide_env_values = true)]
@@ -45,6 +51,9 @@ pub(crate) struct Server {
     /// PEM file with the CA certificate of the admin API, required for https
     #[arg(long, global = true, env = "ISTIOCTL_CA")]
     pub(crate) ca: Option<PathBuf>,
+    /// Access to a Kubernetes cluster
+    #[command(flatten)]
+    pub(crate) kubeconfig: Kubeconfig,
 }
 
 /// Command to run
@@ -97,6 +106,9 @@ pub(crate) enum Command {
     /// Manage the members of the control plane
     #[command(subcommand)]
     Members(Members),
+    /// Installation on Kubernetes
+    #[command(flatten)]
+    Installation(install::Installation),
     /// Show the versions of istioctl and of the control plane
     Version,
     /// Print a shell completion script

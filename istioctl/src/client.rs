@@ -20,6 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 
 use crate::cli::{Server, Stale};
+use crate::kubernetes::Tunnel;
 use crate::output::write_stderr;
 
 /// Time limit for a response, in addition to the time that a call may wait on purpose.
@@ -37,6 +38,7 @@ pub(crate) struct Client {
     base: Uri,
     token: Option<String>,
     tls: Option<Arc<rustls::ClientConfig>>,
+    tunnel: Option<Tunnel>,
 }
 
 impl Client {
@@ -46,10 +48,20 @@ impl Client {
     ///
     /// The URL, the token file or the CA file is invalid.
     pub(crate) fn new(server: &Server) -> anyhow::Result<Self> {
+        Self::with_tunnel(server, None, None)
+    }
+
+    /// Same as [`Client::new`], with the certificates to trust if there is no CA file, and a tunnel that
+    /// replaces connections to the host of the URL.
+    pub(crate) fn with_tunnel(
+        server: &Server,
+        roots: Option<TrustAnchors>,
+        tunnel: Option<Tunnel>,
+    ) -> anyhow::Result<Self> {
         let base: Uri = server.server.parse().with_context(|| format!("`{}` is not a URL", server.server))?;
         let tls = match base.scheme_str() {
             Some("http") => None,
-            Some("https") => Some(tls(server, base.host().unwrap_or_default())?),
+            Some("https") => Some(tls(trusted(server, roots)?, base.host().unwrap_or_default())?),
             _ => bail!("`{}`: write http://HOST:PORT or https://HOST:PORT", server.server),
         };
         let token = match (&server.token, &server.token_file) {
@@ -62,7 +74,7 @@ impl Client {
             ),
             (None, None) => None,
         };
-        Ok(Self { base, token, tls })
+        Ok(Self { base, token, tls, tunnel })
     }
 
     /// Sends a `GET` request for a path below `/api/v1`.
@@ -216,6 +228,17 @@ impl Client {
 
     async fn connect(&self) -> anyhow::Result<Box<dyn Io>> {
         let host = self.host()?;
+        let stream: Box<dyn Io> = match &self.tunnel {
+            Some(tunnel) => Box::new(Box::pin(tunnel.open()).await?),
+            None => Box::new(self.connect_tcp(host).await?),
+        };
+        let Some(config) = &self.tls else { return Ok(stream) };
+        let name = ServerName::try_from(host.to_owned())?;
+        let connected = tokio_rustls::TlsConnector::from(config.clone()).connect(name, stream).await;
+        Ok(Box::new(connected.map_err(|error| self.tls_failed(error))?))
+    }
+
+    async fn connect_tcp(&self, host: &str) -> anyhow::Result<TcpStream> {
         let port = self.base.port_u16().unwrap_or(if self.tls.is_some() { 443 } else { 80 });
         let tcp = TcpStream::connect((host.trim_matches(['[', ']']), port)).await.with_context(|| {
             format!(
@@ -224,10 +247,7 @@ impl Client {
             )
         })?;
         tcp.set_nodelay(true)?;
-        let Some(config) = &self.tls else { return Ok(Box::new(tcp)) };
-        let name = ServerName::try_from(host.to_owned())?;
-        let connected = tokio_rustls::TlsConnector::from(config.clone()).connect(name, tcp).await;
-        Ok(Box::new(connected.map_err(|error| self.tls_failed(error))?))
+        Ok(tcp)
     }
 
     /// Adds the likely cause of a failed handshake, and the setting to check.
@@ -304,16 +324,19 @@ where
     }
 }
 
+/// Returns the certificates in the CA file, or the default without one.
+fn trusted(server: &Server, default: Option<TrustAnchors>) -> anyhow::Result<TrustAnchors> {
+    let Some(file) = &server.ca else {
+        return default
+            .context("https needs --ca FILE (ISTIOCTL_CA) with the CA certificate of the control plane");
+    };
+    let pem = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    TrustAnchors::from_pem(&pem).with_context(|| format!("{} has no certificates", file.display()))
+}
+
 /// Creates the TLS configuration. Members of the control plane have a SPIFFE identity and no host name in
 /// their certificate. A load balancer in front of them may have a certificate for its host name.
-fn tls(server: &Server, host: &str) -> anyhow::Result<Arc<rustls::ClientConfig>> {
-    let file = server
-        .ca
-        .as_ref()
-        .context("https needs --ca FILE (ISTIOCTL_CA) with the CA certificate of the control plane")?;
-    let pem = std::fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
-    let roots =
-        TrustAnchors::from_pem(&pem).with_context(|| format!("{} has no certificates", file.display()))?;
+fn tls(roots: TrustAnchors, host: &str) -> anyhow::Result<Arc<rustls::ClientConfig>> {
     let control_plane = NameMatcher {
         kind: NameKind::Uri,
         rule: NameMatch::regex(CONTROL_PLANE)

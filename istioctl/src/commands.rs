@@ -41,7 +41,11 @@ pub(crate) async fn run(client: &Client, output: Output, command: Command) -> an
         Command::Nodes(args) => nodes::run(client, output, &args).await,
         Command::Members(args) => members::run(client, output, &args).await,
         Command::Version => mesh::version(client, output).await,
-        Command::Demo(_) | Command::Restore(_) | Command::Validate(_) | Command::Completion { .. } => {
+        Command::Demo(_)
+        | Command::Installation(_)
+        | Command::Restore(_)
+        | Command::Validate(_)
+        | Command::Completion { .. } => {
             anyhow::bail!("this command does not call the control plane")
         }
     }

@@ -3,8 +3,11 @@
 mod cli;
 mod client;
 mod commands;
+mod connect;
 mod demo;
 mod documents;
+mod install;
+mod kubernetes;
 mod output;
 
 use std::process::ExitCode;
@@ -12,7 +15,6 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 
 use cli::{Cli, Command, Internal, Programs};
-use client::Client;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -64,7 +66,8 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     runtime()?.block_on(async move {
         match command {
             Command::Demo(args) => demo::run(&args).await,
-            other => commands::run(&Client::new(&server)?, output, other).await,
+            Command::Installation(command) => install::run(&server, output, command).await,
+            other => commands::run(&connect::client(&server).await?, output, other).await,
         }
     })
 }

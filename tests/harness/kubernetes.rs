@@ -5,6 +5,7 @@
 
 mod admin;
 mod api_server;
+mod installation;
 mod namespace;
 mod process;
 

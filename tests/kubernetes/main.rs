@@ -2,5 +2,8 @@
 //!
 //! Modules whose names begin with `api_` use only `tests::kubernetes::ApiServer`, and also run without root.
 
+mod api_install;
 mod api_server;
+mod bookinfo;
 mod cluster;
+mod rolling_update;

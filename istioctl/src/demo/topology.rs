@@ -77,7 +77,7 @@ impl Mesh {
         ]);
         let istiod = Process::start(folder, "istiod", &args)?;
         let url = format!("http://{admin}");
-        let server = Server { server: url.clone(), token: None, token_file: None, ca: None };
+        let server = Server { server: url.clone(), ..Server::default() };
         Ok(Self {
             client: Client::new(&server)?,
             url,

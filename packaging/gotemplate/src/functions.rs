@@ -15,7 +15,7 @@ macro_rules! functions {
     ($($name:literal [$($arguments:tt)*] => $result:expr,)*) => {
         &[("index", collection::index as Func), $(($name, |args| {
             call_with_json($name, args, |args| {
-                #[allow(irrefutable_let_patterns, reason = "some functions take any number of arguments")]
+                #[allow(irrefutable_let_patterns, clippy::redundant_at_rest_pattern, reason = "some functions take any number of arguments")]
                 let [$($arguments)*] = args else {
                     return Err(format!("expected the arguments ({})", stringify!($($arguments)*)));
                 };
