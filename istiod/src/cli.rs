@@ -15,6 +15,7 @@ use crate::clock::system_clock;
 use crate::cluster::recover::Survivor;
 use crate::cluster::secrets::MembershipStore;
 use crate::cluster::ticket::Ticket;
+use crate::config::pod::Pod;
 use crate::config::{Config, DevOptions};
 use crate::ownership::give_to_owner_of;
 use crate::reload::{Reload, SetLevel};
@@ -38,6 +39,15 @@ enum Command {
         /// Ticket of `istioctl members add`, for the first start of a member that joins a cluster
         #[arg(long)]
         join: Option<String>,
+        /// Name of the Kubernetes StatefulSet of this pod; its pods form and repair the cluster themselves
+        #[arg(long, value_name = "NAME", conflicts_with = "join")]
+        stateful_set: Option<String>,
+        /// Name of this pod, for --stateful-set
+        #[arg(long, env = "POD_NAME")]
+        pod_name: Option<String>,
+        /// Namespace of this pod, for --stateful-set
+        #[arg(long, env = "POD_NAMESPACE")]
+        pod_namespace: Option<String>,
     },
     /// Write the settings file of a member, and create a cluster unless --join is given
     Init(InitArgs),
@@ -261,8 +271,18 @@ fn write_secrets(args: &InitArgs, config: &Config) -> anyhow::Result<()> {
 /// Loads the settings. For `istiod dev`, there may also be a temporary folder, which is removed when dropped.
 fn load_config(command: Command) -> Result<(Config, Option<TempFolder>), Vec<String>> {
     match command {
-        Command::Run { config, join } => {
+        Command::Run { config, join, stateful_set, pod_name, pod_namespace } => {
             let mut config = Config::read(&config)?;
+            if let Some(set) = stateful_set {
+                if config.name.is_some() || config.peer_advertise.is_some() {
+                    return Err(vec![
+                        "name, peers.advertise: follow from the pod with --stateful-set; remove them"
+                            .to_owned(),
+                    ]);
+                }
+                config.pod =
+                    Some(Pod::new(set, pod_name.as_deref(), pod_namespace).map_err(|error| vec![error])?);
+            }
             if let Some(text) = join {
                 let ticket = Ticket::parse(&text).map_err(|error| vec![format!("--join: {error}")])?;
                 if config.peer_advertise.is_none() {

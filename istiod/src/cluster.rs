@@ -9,6 +9,7 @@
 //! - [`ticket`] is the invitation for a new member, and [`enrol`] accepts it.
 //! - [`secrets`] stores what a member keeps about its cluster.
 //! - [`recover`] creates the cluster again after a majority is lost.
+//! - [`stateful_set`] decides how the pods of a StatefulSet form the cluster.
 //! - [`Members`](self::members::Members) is the interface for operators.
 
 pub mod boot;
@@ -19,6 +20,7 @@ pub mod plan;
 pub mod reconcile;
 pub mod recover;
 pub mod secrets;
+pub mod stateful_set;
 pub mod ticket;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -28,6 +28,7 @@ mod duration;
 pub mod jwks;
 pub mod kubernetes;
 mod leases;
+pub mod pod;
 mod reader;
 mod reference;
 pub mod webhooks;
@@ -66,6 +67,8 @@ pub struct Config {
     pub peer_advertise: Option<String>,
     /// Ticket with which a new member joins a cluster, from the command line.
     pub join: Option<crate::cluster::ticket::Ticket>,
+    /// Place in a StatefulSet, from the command line.
+    pub pod: Option<pod::Pod>,
     pub trust_domain: TrustDomain,
     /// Listen address for xDS and certificates.
     pub xds: SocketAddr,
@@ -263,6 +266,7 @@ impl Config {
             peer: address([0, 0, 0, 0], 15019),
             peer_advertise: None,
             join: None,
+            pod: None,
             trust_domain: TrustDomain::default(),
             xds: address([0, 0, 0, 0], 15012),
             advertise: None,
@@ -363,6 +367,7 @@ fn read_settings(reader: &mut Reader) -> Config {
         peer: reader.take("peers.address", base.peer, parse_address),
         peer_advertise: reader.take("peers.advertise", base.peer_advertise, parse_host_port),
         join: base.join,
+        pod: base.pod,
         trust_domain: reader.take("trustDomain", base.trust_domain, |text| {
             TrustDomain::parse(text)
                 .map_err(|error| format!("must be a trust domain such as example.org: {error}"))

@@ -11,6 +11,7 @@ pub(crate) mod report;
 pub(crate) mod root_config_map;
 pub(crate) mod selector;
 pub(crate) mod services;
+pub(crate) mod stateful_set;
 pub(crate) mod token_review;
 pub(crate) mod watch;
 pub(crate) mod webhook;

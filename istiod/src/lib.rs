@@ -66,6 +66,9 @@ use cluster::enrol::LocalClients;
 use cluster::members::Peers;
 use cluster::{fleet, reconcile};
 use config::Config;
+use kubernetes::stateful_set;
+use kubernetes::stateful_set::leader::Leader;
+use kubernetes::stateful_set::shutdown::Shutdown;
 use liveness::Liveness;
 use metrics::Metrics;
 use ports::{Readiness, listen};
@@ -84,7 +87,8 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> anyhow::Result<
     let clock = system_clock();
     let tasks = TaskTracker::new();
     // Cancelled on every way out, so that no task outlives this function.
-    let stopped = stop.child_token();
+    let shutdown = Shutdown::new(config.pod.as_ref(), &stop, &tasks);
+    let stopped = shutdown.stopped.clone();
     let _ends_all = stopped.clone().drop_guard();
     tracing::info!(settings = %config, "settings in force");
     create_data_dir(&config.data_dir)?;
@@ -99,6 +103,8 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> anyhow::Result<
     tracing::info!(address = %metrics_listener.local_addr()?, "metrics server listening");
     ports::serve_metrics(metrics_listener, registry, readiness, &tasks, &stopped);
 
+    let prepared = stateful_set::start::prepare(&mut config, &clock, &ready);
+    let Some(()) = stopped.run_until_cancelled(prepared).await.transpose()? else { return Ok(()) };
     let clusters = kubernetes::connect(&config.kubernetes, &tasks, &stopped);
     let running = boot::start(&mut config, &metrics.raft, &clock, &tasks, &stopped).await?;
     let raft = running.started.raft.clone();
@@ -111,6 +117,7 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> anyhow::Result<
         ready: &ready,
     };
     let thread = member.serve(running, status, &metrics).await?;
+    shutdown.serving(&raft);
 
     let fatal_error = tokio::select! {
         () = stopped.cancelled() => None,
@@ -120,8 +127,9 @@ pub async fn run(mut config: Config, stop: CancellationToken) -> anyhow::Result<
     stopped.cancel();
     tasks.close();
     tasks.wait().await;
-    thread.join().await?;
-    match fatal_error {
+    match thread.join().await.err().or(fatal_error) {
+        // A pod that the StatefulSet no longer has waits for its removal.
+        Some(error) if stop.is_cancelled() && matches!(*error, raft::node::Fatal::Removed(_)) => Ok(()),
         Some(error) => Err(error.into()),
         None => Ok(()),
     }
@@ -162,6 +170,12 @@ impl Member<'_> {
         let Some((issuing, identity)) = self.identity(key.as_ref(), &started.raft).await? else {
             return Ok(started.thread);
         };
+        if let Some((pod, peers)) = config.pod.as_ref().zip(peers.as_ref()) {
+            ready.send_replace(Readiness::NotReady("the pod's earlier member is not replaced yet"));
+            if !Leader::new(pod, &started, peers.ca, &issuing, clock)?.start(tasks, stop).await {
+                return Ok(started.thread);
+            }
+        }
         self.start_maintenance(&started.raft, &issuing, &identity, metrics);
         tasks.spawn(kubernetes::root_config_map::run(clusters, &started, &issuing, stop));
         let connected = peers.as_ref().map(|peers| peers.connected.clone());

@@ -7,3 +7,4 @@ mod api_server;
 mod bookinfo;
 mod cluster;
 mod rolling_update;
+mod stateful_set;

@@ -7,6 +7,7 @@
 //! because its enrolment is an entry of the log. A member without peers cannot be rebuilt. It stops with an
 //! error.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use tokio_util::task::TaskTracker;
 use super::enrol::{self, LocalClients, PeerHost};
 use super::members::Peers;
 use super::secrets::{Membership, MembershipStore, Secrets};
+use super::ticket::Ticket;
 use super::{ClusterCommand, Description};
 use crate::config::Config;
 use crate::ports::listen;
@@ -31,7 +33,7 @@ use crate::raft::member::MemberError;
 use crate::raft::metrics::Metrics;
 use crate::raft::node::files::Bootstrap;
 use crate::raft::node::thread::NoPeers;
-use crate::raft::node::{Fatal, Transport};
+use crate::raft::node::{Fatal, Status, Transport};
 use crate::raft::peers::links::{self, PeerLinks};
 use crate::raft::peers::service::{PeerService, serve};
 use crate::raft::peers::{PeerDirectory, tls};
@@ -162,19 +164,7 @@ async fn membership(config: &Config, store: &MembershipStore, clock: &Clock) -> 
     }
     let stored_ticket = store.ticket()?;
     if let Some(ticket) = config.join.as_ref().or(stored_ticket.as_ref()) {
-        let description = describe_member(config);
-        let instance = store.instance_id(&ticket.id)?;
-        tracing::info!(members = ?ticket.peers, "joining cluster");
-        let reply = enrol::join(ticket, &instance, &description).await?;
-        anyhow::ensure!(
-            reply.trust_domain == config.trust_domain.as_str(),
-            "the cluster has trust domain {}, but the settings have {}",
-            reply.trust_domain,
-            config.trust_domain.as_str()
-        );
-        let membership = store.save_enrolment(reply, clock())?;
-        tracing::info!(member = membership.id, "joined cluster");
-        return Ok(membership);
+        return join(config, store, ticket, clock).await;
     }
     // A member that ran without peers until now becomes the founder of a cluster.
     anyhow::ensure!(
@@ -185,6 +175,32 @@ async fn membership(config: &Config, store: &MembershipStore, clock: &Clock) -> 
     );
     store.create_cluster(config.member_id, clock())?;
     store.membership()?.context("the membership of the new cluster is missing")
+}
+
+/// Joins a cluster with a ticket, and stores the membership.
+///
+/// # Errors
+///
+/// Returns an error if the cluster refuses this machine or has another trust domain.
+pub(crate) async fn join(
+    config: &Config,
+    store: &MembershipStore,
+    ticket: &Ticket,
+    clock: &Clock,
+) -> anyhow::Result<Membership> {
+    let description = describe_member(config);
+    let instance = store.instance_id(&ticket.id)?;
+    tracing::info!(members = ?ticket.peers, "joining cluster");
+    let reply = enrol::join(ticket, &instance, &description).await?;
+    anyhow::ensure!(
+        reply.trust_domain == config.trust_domain.as_str(),
+        "the cluster has trust domain {}, but the settings have {}",
+        reply.trust_domain,
+        config.trust_domain.as_str()
+    );
+    let membership = store.save_enrolment(reply, clock())?;
+    tracing::info!(member = membership.id, "joined cluster");
+    Ok(membership)
 }
 
 async fn start_log(
@@ -342,9 +358,10 @@ async fn update_directory(
     (store, mut membership): (MembershipStore, Membership),
     stop: CancellationToken,
 ) {
-    let mut cluster = raft.cluster();
+    let (mut cluster, mut status) = (raft.cluster(), raft.status());
     loop {
-        let current = cluster.borrow_and_update().directory();
+        let mut current = cluster.borrow_and_update().directory();
+        let awaits_raft = keep_voters(&mut current, &membership.peers, &status.borrow_and_update());
         // Until it has the log, a member knows only the addresses from its enrolment.
         if !current.addresses.is_empty() {
             if membership.peers != current.addresses {
@@ -361,12 +378,28 @@ async fn update_directory(
                 changed
             });
         }
-        match stop.run_until_cancelled(cluster.changed()).await {
-            Some(Ok(())) => {}
-            Some(Err(_)) => return stop.cancelled().await,
-            None => return,
+        let changed = tokio::select! {
+            changed = cluster.changed() => changed,
+            changed = status.changed(), if awaits_raft => changed,
+            () = stop.cancelled() => return,
+        };
+        if changed.is_err() {
+            return stop.cancelled().await;
         }
     }
+}
+
+/// Keeps removed members in the directory while they vote in Raft: the change that takes their vote may need it.
+/// Returns whether there are any. `known` has their addresses.
+fn keep_voters(directory: &mut PeerDirectory, known: &BTreeMap<u64, String>, status: &Status) -> bool {
+    let mut kept = false;
+    for id in status.voters.iter().chain(&status.outgoing_voters) {
+        if directory.retired.remove(id) {
+            directory.addresses.extend(known.get(id).map(|address| (*id, address.clone())));
+            kept = true;
+        }
+    }
+    kept
 }
 
 /// Adds this member to the log or updates its description there, and stores the sealed root key if the log
