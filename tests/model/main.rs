@@ -10,6 +10,7 @@
     reason = "a test that cannot be set up must fail"
 )]
 
+mod crds;
 mod effect;
 mod example;
 mod generated;
