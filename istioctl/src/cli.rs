@@ -2,6 +2,7 @@
 
 mod duration;
 pub(crate) mod install;
+mod kube_inject;
 mod operate;
 
 use std::path::PathBuf;
@@ -11,6 +12,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use self::duration::duration;
 pub(crate) use self::install::Kubeconfig;
+pub(crate) use self::kube_inject::KubeInject;
 pub(crate) use self::operate::{
     Audit, Backup, Diff, DryRun, History, HistoryCommand, Members, Nodes, Restore, Rollback, Sealing, Stale,
 };
@@ -109,6 +111,8 @@ pub(crate) enum Command {
     /// Installation on Kubernetes
     #[command(flatten)]
     Installation(install::Installation),
+    /// Add the sidecar to the workloads in Kubernetes manifests, and print them
+    KubeInject(KubeInject),
     /// Show the versions of istioctl and of the control plane
     Version,
     /// Print a shell completion script

@@ -5,6 +5,7 @@ mod auth;
 pub(crate) mod backup;
 pub(crate) mod config;
 mod history;
+pub(crate) mod kube_inject;
 mod members;
 mod mesh;
 mod nodes;
@@ -43,6 +44,7 @@ pub(crate) async fn run(client: &Client, output: Output, command: Command) -> an
         Command::Version => mesh::version(client, output).await,
         Command::Demo(_)
         | Command::Installation(_)
+        | Command::KubeInject(_)
         | Command::Restore(_)
         | Command::Validate(_)
         | Command::Completion { .. } => {

@@ -66,6 +66,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     runtime()?.block_on(async move {
         match command {
             Command::Demo(args) => demo::run(&args).await,
+            Command::KubeInject(args) => commands::kube_inject::run(&args, &server.kubeconfig, output).await,
             Command::Installation(command) => install::run(&server, output, command).await,
             other => commands::run(&connect::client(&server).await?, output, other).await,
         }

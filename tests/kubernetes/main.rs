@@ -2,9 +2,11 @@
 //!
 //! Modules whose names begin with `api_` use only `tests::kubernetes::ApiServer`, and also run without root.
 
+mod api_injection;
 mod api_install;
 mod api_server;
 mod bookinfo;
 mod cluster;
+mod migration;
 mod rolling_update;
 mod stateful_set;

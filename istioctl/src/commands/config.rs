@@ -347,7 +347,7 @@ fn table(items: &[Value]) -> Rows {
 }
 
 /// Reads files, folders (their `.yaml`, `.yml` and `.json` files, sorted by name) and standard input (`-`).
-fn read_all(paths: &[PathBuf]) -> anyhow::Result<Vec<SourceFile>> {
+pub(super) fn read_all(paths: &[PathBuf]) -> anyhow::Result<Vec<SourceFile>> {
     let mut files = Vec::new();
     for path in paths {
         if path.as_os_str() == "-" {
