@@ -1,6 +1,6 @@
 //! Integration with Kubernetes clusters.
 //!
-//! Every member is connected to all [`Clusters`]. The leader imports their [`services`].
+//! Every member is connected to all [`Clusters`]. The leader imports their [`services`] and [`resources`].
 
 mod admission;
 pub(crate) mod clusters;
@@ -8,6 +8,7 @@ mod connection;
 pub(crate) mod injection;
 mod remote_secrets;
 pub(crate) mod report;
+pub mod resources;
 pub(crate) mod root_config_map;
 pub(crate) mod selector;
 pub(crate) mod services;

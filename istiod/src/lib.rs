@@ -39,6 +39,8 @@ mod services;
 mod sources;
 mod supervisor;
 
+pub use kubernetes::resources;
+
 use std::path::Path;
 use std::sync::OnceLock;
 
@@ -229,6 +231,7 @@ impl Member<'_> {
         }
         let agents = handles.agent_service(fleet.clone(), config.dormancy, self.clusters, stop.clone());
         let api = handles.api(advertised, fleet, self.events(handles), peers);
+        tasks.spawn(resources::run(self.clusters.clone(), api.clone(), stop.clone()));
         let callers = (handles.access.clone(), handles.revoked.clone());
         let gate = Gate::new(ports::operator_access(config)?, callers, clock.clone(), config.rates);
         tasks.spawn(background::record_token_use(gate.clone(), raft.clone(), clock.clone(), stop.clone()));

@@ -4,6 +4,7 @@
 
 mod api_injection;
 mod api_install;
+mod api_resources;
 mod api_server;
 mod bookinfo;
 mod cluster;

@@ -13,7 +13,7 @@ use registry::state::{
 
 use super::blocking::{MAX_INLINE_OBJECTS, run_blocking_unless};
 use super::types::{Action, Applied, ApplyReport, Mistake, Mode, PreviewReport};
-use super::{Api, ApiError, Caller, preview};
+use super::{Api, ApiError, Caller, copies, preview};
 use crate::preview::Simulation;
 use crate::raft::wire::LookRequest;
 use crate::raft::wire::look_request::At;
@@ -65,8 +65,16 @@ impl Api {
             snapshot.objects().take(MAX_INLINE_OBJECTS).count() + plan.puts.len() < MAX_INLINE_OBJECTS;
         let (plan, warnings) = run_blocking_unless(small, move || {
             let mut plan = plan;
+            let copies: Vec<_> =
+                plan.puts.iter().filter_map(|put| copies::check_put(&snapshot, put)).collect();
+            if !copies.is_empty() {
+                return Err(invalid_input(copies));
+            }
             let mut warnings = std::mem::take(&mut plan.warnings);
-            warnings.extend(check(&snapshot, &plan, &domain)?);
+            warnings.extend(
+                plan.deletes.iter().filter_map(|delete| copies::deletion_warning(&snapshot, &delete.key)),
+            );
+            warnings.extend(check(&snapshot, &plan, &domain).map_err(invalid_input)?);
             Ok((plan, warnings))
         })
         .await?;
@@ -144,8 +152,14 @@ pub(super) fn authorize_change(caller: &Caller, kind: Kind, namespace: &str) -> 
     }
 }
 
+/// Validates a new version of an object together with the others, as an apply does.
+pub(crate) fn check_object(snapshot: &Snapshot, object: Object) -> Result<Vec<String>, Vec<Mistake>> {
+    let plan = Plan { puts: vec![Put { object: Arc::new(object), expected: None }], ..Plan::default() };
+    check(snapshot, &plan, snapshot.trust_domain())
+}
+
 /// Validates changed objects together with those that stay. Errors reject the change, warnings are returned.
-fn check(snapshot: &Snapshot, plan: &Plan, domain: &str) -> Result<Vec<String>, ApiError> {
+fn check(snapshot: &Snapshot, plan: &Plan, domain: &str) -> Result<Vec<String>, Vec<Mistake>> {
     let changed = plan.keys();
     let puts: Vec<&Object> = plan.puts.iter().map(|put| put.object.as_ref()).collect();
     let stays = |object: &&Arc<Object>| !changed.contains(&ObjectKey::of(object));
@@ -179,7 +193,7 @@ fn check(snapshot: &Snapshot, plan: &Plan, domain: &str) -> Result<Vec<String>, 
     let services = snapshot.services().map(|service| &**service);
     let unknown = unknown_hosts(&puts, services, snapshot.domain_suffix());
     warnings.extend(unknown.iter().map(format_warning));
-    if errors.is_empty() { Ok(warnings) } else { Err(invalid_input(errors)) }
+    if errors.is_empty() { Ok(warnings) } else { Err(errors) }
 }
 
 /// Formats a problem for a list of warnings, which needs no severity.
@@ -221,7 +235,7 @@ fn conflict_error(key: &ObjectKey, result: ObjectResult) -> ApiError {
 /// Rejects mesh settings with another trust domain than that of the certificate authority. `cluster.local` is
 /// allowed: Istio installations without a trust domain of their own have it, and in policies too it stands
 /// for the domain of the mesh.
-fn check_trust_domains(objects: &[&Object], trust_domain: &str) -> Vec<Mistake> {
+pub(crate) fn check_trust_domains(objects: &[&Object], trust_domain: &str) -> Vec<Mistake> {
     let mesh_configs = objects.iter().filter_map(|object| Some((object, object.get::<MeshConfig>()?)));
     let allowed = ["", "cluster.local", trust_domain];
     let foreign = mesh_configs.filter(|(_, mesh)| !allowed.contains(&mesh.trust_domain.as_str()));

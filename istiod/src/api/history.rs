@@ -190,6 +190,13 @@ fn rollback_plan(state: &State, past: &PastConfig, namespace: Option<&str>) -> P
         if namespace.is_some_and(|namespace| key.namespace != namespace) {
             continue;
         }
+        if let Some(cluster) = current.into_iter().chain(then).find_map(|object| object.kubernetes_cluster())
+        {
+            plan.warnings.push(format!(
+                "{key}: is not rolled back, because it comes from the Kubernetes cluster {cluster}"
+            ));
+            continue;
+        }
         let expected = Some(Revision(current.map_or(0, |object| object.revision)));
         match then {
             Some(object) => plan.puts.push(Put { object: object.clone(), expected }),

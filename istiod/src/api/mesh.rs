@@ -63,18 +63,24 @@ impl Api {
     /// [`ApiError::Invalid`] for an invalid page.
     pub async fn proxies(&self, caller: &Caller, rows: &Rows) -> Result<Page<ProxyRow>, ApiError> {
         let wanted = PageRequest::parse(rows.limit, rows.r#continue.as_deref())?;
+        let (mut proxies, partial) = self.all_proxies().await;
+        proxies.retain(|proxy| is_visible(caller, rows, &proxy.namespace));
+        let revision = self.snapshot().revision().0;
+        let mut page = wanted.page(revision, proxies.into_iter(), |row| row.id.clone(), |row| row);
+        page.metadata.partial = partial;
+        Ok(page)
+    }
+
+    /// Returns the proxies of all members by node id, and whether a member did not answer.
+    pub(crate) async fn all_proxies(&self) -> (Vec<ProxyRow>, bool) {
         let all = At::Proxies(AllProxies::default());
         let remote = self.members.query::<Vec<ProxyRow>>(LookRequest { revision: 0, at: Some(all) }).await;
         let mut proxies = self.local_proxies().rows();
         proxies.extend(remote.answers.into_iter().flatten());
-        proxies.retain(|proxy| is_visible(caller, rows, &proxy.namespace));
         // A proxy that moved to another member is listed once, with its latest connection.
         proxies.sort_by(|a, b| (&a.id, a.connected_seconds).cmp(&(&b.id, b.connected_seconds)));
         proxies.dedup_by(|a, b| a.id == b.id);
-        let revision = self.snapshot().revision().0;
-        let mut page = wanted.page(revision, proxies.into_iter(), |row| row.id.clone(), |row| row);
-        page.metadata.partial = remote.partial;
-        Ok(page)
+        (proxies, remote.partial)
     }
 
     /// Returns the configuration that a proxy was sent, of one type or of `all`, whichever member serves it.

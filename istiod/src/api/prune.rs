@@ -18,7 +18,7 @@ pub(super) const SET_LABEL: &str = "applyset.kubernetes.io/part-of";
 const MAX_LABEL_LENGTH: usize = 63;
 
 /// Returns the deletions for an apply, each for the current revision of its object. Labels `objects` as
-/// members of their set. Objects that the caller may not change stay.
+/// members of their set. Objects that the caller may not change stay, and so do copies from Kubernetes.
 pub(super) fn deletes(
     prune: &Prune,
     objects: &mut [Object],
@@ -53,6 +53,7 @@ pub(super) fn deletes(
     let selected = snapshot.objects().filter(|object| selection.matches(object));
     let removed = selected.filter(|object| {
         !kept.contains(&ObjectKey::of(object))
+            && object.kubernetes_cluster().is_none()
             && authorize_change(caller, object.kind, &object.namespace).is_ok()
     });
     let delete =

@@ -35,7 +35,7 @@ pub struct Cluster {
     pub revision: String,
     /// True if custom resources, the mesh configuration and remote secrets are read from this cluster.
     pub config: bool,
-    /// Time for which services stay in the mesh after many have vanished at once.
+    /// Time for which services and custom resources stay in the mesh after many have vanished at once.
     pub hold: Duration,
     /// Namespaces whose identities pods of this cluster may obtain. A `*` at the end matches any suffix.
     pub identity_namespaces: Vec<String>,

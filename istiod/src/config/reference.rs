@@ -222,7 +222,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(
         "sources.kubernetes.hold",
         "",
-        "time for which services stay in the mesh after many have vanished at once; 5m by default",
+        "time for which services and custom resources stay in the mesh after many have vanished at once; 5m by default",
     ),
     setting(
         "jwks.refresh",

@@ -23,6 +23,8 @@ pub(crate) struct Request {
     pub(crate) namespace: String,
     /// Object after the change; null for a deletion.
     pub(crate) object: Value,
+    /// Object before the change; null for a creation.
+    pub(crate) old_object: Value,
 }
 
 /// Decision about a [`Request`].

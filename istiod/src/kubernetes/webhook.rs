@@ -17,9 +17,9 @@ use serde_json::Value;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::admission::{Response, Review};
+use super::admission::{Request, Response, Review};
 use super::injection::Injection;
-use super::{Cluster, Clusters, webhook_configurations};
+use super::{Cluster, Clusters, resources, webhook_configurations};
 use crate::leadership::while_leading;
 use crate::raft::node::Status;
 
@@ -116,12 +116,23 @@ async fn validate(
     path: Option<Path<String>>,
     Json(Review { request }): Json<Review>,
 ) -> Json<Value> {
+    let uid = request.uid.clone();
     let response = match webhooks.cluster(path) {
         Ok(cluster) => {
-            let revision = &cluster.settings.revision;
-            webhook_configurations::answer_probe(&request.object, revision).unwrap_or_default()
+            let snapshot = webhooks.snapshot();
+            // Rules across objects take longer in a large mesh.
+            let checked =
+                tokio::task::spawn_blocking(move || check(&request, &snapshot, &cluster.settings.revision));
+            checked.await.unwrap_or_else(|_| Response::deny("the validation failed with an internal error"))
         }
         Err(problem) => Response::deny(problem),
     };
-    Json(response.into_review(&request.uid))
+    Json(response.into_review(&uid))
+}
+
+fn check(request: &Request, snapshot: &Snapshot, revision: &str) -> Response {
+    webhook_configurations::answer_probe(&request.object, revision).unwrap_or_else(|| {
+        resources::admission::check(&request.object, &request.old_object, snapshot, revision)
+            .map_or_else(Response::deny, Response::allow)
+    })
 }
