@@ -56,6 +56,8 @@ impl Bookinfo {
 
     async fn check(&self, cluster: &Kubernetes) -> Result<()> {
         let name = &self.namespace.name;
+        let log = self.namespace.logs(&self.productpage, "istio-proxy").await?;
+        ensure!(log.contains("names of the mesh changed") && !log.contains("have not arrived"), "{log}");
         self.apply("2-strict").await?;
         let details = self.namespace.ready_pod("app=details").await?;
         until("plaintext is refused", || async {

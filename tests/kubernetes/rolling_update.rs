@@ -16,6 +16,13 @@ kind: PeerAuthentication
 metadata: {name: default}
 spec: {mtls: {mode: STRICT}}";
 
+/// Returns the objects of `web`, with a share of the processor that keeps up with the load beside other tests.
+fn workload(name: &str, replicas: u32) -> String {
+    let annotations = "    metadata:\n      annotations: {sidecar.istio.io/proxyCPU: 200m}\n";
+    let objects = web(name, "v1", replicas).replace("    metadata:\n", annotations);
+    format!("{objects}          resources: {{requests: {{cpu: 100m}}}}\n")
+}
+
 /// Creates the Secret `cacerts`, and returns its root certificate.
 async fn plug_in_authority(cluster: &Kubernetes) -> Result<String> {
     let mut params = CertificateParams::default();
@@ -104,7 +111,7 @@ async fn no_request_fails_while_a_deployment_the_control_plane_and_the_node_agen
     let namespace = cluster.namespace("rolling", &[("istio-injection", "enabled")]).await?;
     let roots = cluster.wait_for(&namespace.path("configmaps/istio-ca-root-cert"), |_| true).await?;
     assert_eq!(text(&roots, "/data/root-cert.pem").trim(), root.trim());
-    for yaml in [STRICT, &web("client", "v1", 1), &web("server", "v1", 2)] {
+    for yaml in [STRICT, &workload("client", 1), &workload("server", 2)] {
         namespace.apply(yaml).await?;
     }
     namespace.rolled_out("deployments/server-v1").await?;

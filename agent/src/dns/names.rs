@@ -25,8 +25,9 @@ pub struct Table {
     exact: BTreeMap<String, Vec<IpAddr>>,
     /// Addresses of wildcard names, by the part after `*.`.
     wildcards: BTreeMap<String, Vec<IpAddr>>,
-    /// Domain of the mesh. Names in it that are not in the table do not exist.
+    /// Domain of the mesh. Names in it that are not in the table do not exist. Empty in pods.
     domain: String,
+    is_loaded: bool,
     resolver: Resolver,
 }
 
@@ -67,7 +68,7 @@ impl Table {
     /// Creates a table from a message of the control plane. Invalid addresses are ignored.
     #[must_use]
     pub fn new(names: Names) -> Self {
-        let mut table = Self { domain: names.domain, ..Self::default() };
+        let mut table = Self { domain: names.domain, is_loaded: true, ..Self::default() };
         for name in names.names {
             let addresses = name.addresses.iter().filter_map(|address| address.parse().ok()).collect();
             match name.host.strip_prefix("*.") {
@@ -90,8 +91,9 @@ impl Table {
     fn find_expanded(&self, name: &str) -> Option<&Vec<IpAddr>> {
         let Resolver::Pod { search: Some(search) } = &self.resolver else { return None };
         let host = name.strip_suffix(search.as_str())?.strip_suffix('.')?;
+        let (_, domain) = search.split_once(".svc.")?;
         let is_short =
-            ["svc.", ""].iter().any(|svc| self.exact.contains_key(&format!("{host}.{svc}{}", self.domain)));
+            ["svc.", ""].iter().any(|svc| self.exact.contains_key(&format!("{host}.{svc}{domain}")));
         self.exact.get(host).filter(|_| host.contains('.') && !is_short)
     }
 
@@ -123,7 +125,7 @@ impl Table {
     /// Returns true once the control plane has sent names, to this process or an earlier one.
     #[must_use]
     pub fn is_loaded(&self) -> bool {
-        !self.domain.is_empty()
+        self.is_loaded
     }
 
     /// Returns the number of names.
