@@ -12,6 +12,10 @@ use std::path::Path;
 ///
 /// Returns an error if a directory cannot be read or the owner of a file cannot be changed.
 pub fn give_to_owner_of(data_dir: &Path, path: &Path) -> std::io::Result<()> {
+    // The volume of a pod belongs to root, and the member writes to it through its group.
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
     let owner = std::fs::metadata(data_dir)?;
     give(path, owner.uid(), owner.gid())
 }

@@ -8,6 +8,7 @@ mod api_resources;
 mod api_server;
 mod bookinfo;
 mod cluster;
+mod images;
 mod migration;
 mod rolling_update;
 mod stateful_set;

@@ -12,6 +12,7 @@ use ca::authn::Secret;
 use ca::authority::{PluggedInCa, Serial, SigningRoot};
 use ca::renewal::Clock;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 use super::objects::{Objects, Set, StoredSecret};
@@ -30,6 +31,8 @@ use crate::replica::RAFT_DIR;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Time after which a pod that cannot join reads the record again.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time without admission after which a pod logs how a cluster is recovered.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Secret with the self-signed root of the mesh, as in Istio.
 const ROOT_SECRET: &str = "istio-ca-secret";
@@ -56,7 +59,8 @@ pub(crate) async fn prepare(
     let secret = Secret::random()?;
     let id: String = Secret::random()?.hash().to_string().chars().take(12).collect();
     let request = JoinRequest { ticket: format!("{TICKET_PREFIX}{id}"), secret: secret.hash() };
-    let starter = Starter { config, clock, objects: Objects::connect(&pod)?, request, secret };
+    let starter =
+        Starter { config, clock, objects: Objects::connect(&pod)?, request, secret, began: Instant::now() };
     let before = ready.send_replace(Readiness::NotReady("the pod has not founded or joined a cluster yet"));
     let mut logged = String::new();
     loop {
@@ -117,6 +121,7 @@ struct Starter<'a> {
     request: JoinRequest,
     /// Secret of the ticket in `request`.
     secret: Secret,
+    began: Instant,
 }
 
 impl Starter<'_> {
@@ -162,9 +167,12 @@ impl Starter<'_> {
             Start::AwaitRoster => {
                 Progress::Waiting(format!("no leader has written Secret {record_name} yet"))
             }
+            Start::AwaitLeader if self.began.elapsed() < ADMISSION_TIMEOUT => {
+                Progress::Waiting("the leader has not admitted this pod yet".to_owned())
+            }
             Start::AwaitLeader => Progress::Waiting(format!(
-                "the leader has not admitted this pod yet; if most volumes are lost, set the key `recover` of Secret \
-                 {record_name} to a pod with data and restart that pod; if all are lost, delete the Secret"
+                "no leader admits this pod; start the other pods. If most volumes are lost for good, set the key \
+                 `recover` of Secret {record_name} to a pod with data and restart that pod; if all are, delete the Secret"
             )),
         })
     }
