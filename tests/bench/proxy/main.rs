@@ -14,7 +14,7 @@ mod load;
 mod proxy_under_test;
 mod table;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -78,15 +78,22 @@ struct Args {
     cases: Vec<(&'static str, Case)>,
     rounds: usize,
     json: bool,
+    /// Program with which ours is compared.
+    reference: Implementation,
 }
 
 fn parse_args() -> anyhow::Result<Args> {
     let words: Vec<String> = std::env::args().skip(1).filter(|word| word != "--bench").collect();
-    let mut args = Args { cases: CASES.to_vec(), rounds: DEFAULT_ROUNDS, json: false };
+    let mut args =
+        Args { cases: CASES.to_vec(), rounds: DEFAULT_ROUNDS, json: false, reference: Implementation::Envoy };
     let mut words = words.iter().map(String::as_str);
     while let Some(word) = words.next() {
         match word {
             "-o" => args.json = words.next() == Some("json"),
+            "--baseline" => {
+                let path = words.next().context("--baseline needs the path of a proxy")?;
+                args.reference = Implementation::Baseline(PathBuf::from(path).leak());
+            }
             "all" => {}
             number if number.parse::<usize>().is_ok() => args.rounds = number.parse()?,
             case_names => {
@@ -122,9 +129,9 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
         let mut row = Row::new(name);
         for round in 0..args.rounds {
             let implementations = if round % 2 == 0 {
-                [Implementation::Ours, Implementation::Envoy]
+                [Implementation::Ours, args.reference]
             } else {
-                [Implementation::Envoy, Implementation::Ours]
+                [args.reference, Implementation::Ours]
             };
             for implementation in implementations {
                 let folder =
@@ -135,14 +142,14 @@ async fn measure(args: &Args) -> anyhow::Result<()> {
         }
         if !args.json {
             if rows.is_empty() {
-                println!("{}", table::HEADER);
+                println!("{}", table::header(args.reference));
             }
             println!("{row}");
         }
         rows.push(row);
     }
     if args.json {
-        println!("{}", table::json(&rows));
+        println!("{}", table::json(&rows, args.reference));
     } else if let Some(warning) = table::warning(&rows) {
         println!("{warning}");
     }

@@ -19,6 +19,19 @@ const LARGE: (u16, u16) = (1000, 10);
 pub(crate) enum Implementation {
     Ours,
     Envoy,
+    /// Another build of `istio-proxy`.
+    Baseline(&'static Path),
+}
+
+impl Implementation {
+    /// Returns the heading of its columns.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Ours => "ours",
+            Self::Envoy => "Envoy",
+            Self::Baseline(_) => "base",
+        }
+    }
 }
 
 /// Protocols and number of the proxies.
@@ -126,6 +139,7 @@ fn launch(
         Implementation::Ours => {
             (program::program_path("istio-proxy")?, "--bootstrap", "--concurrency 1 -l warn")
         }
+        Implementation::Baseline(path) => (path.to_owned(), "--bootstrap", "--concurrency 1 -l warn"),
         Implementation::Envoy => {
             (peers::find("envoy/envoy")?, "-c", "--concurrency 1 -l error --disable-hot-restart")
         }

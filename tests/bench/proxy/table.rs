@@ -29,7 +29,7 @@ pub(crate) struct Sample {
 pub(crate) struct Row {
     name: &'static str,
     ours: Vec<Sample>,
-    envoy: Vec<Sample>,
+    theirs: Vec<Sample>,
 }
 
 type Metric = (&'static str, fn(&Sample) -> f64);
@@ -41,11 +41,15 @@ const METRICS: [Metric; 4] = [
     ("resident_mib", |s| s.resident),
 ];
 
-/// Table header.
-pub(crate) const HEADER: &str = concat!(
-    "                requests/s               CPU us/request                  p99 us              MiB resident\n",
-    "               ours     Envoy  ratio      ours     Envoy  ratio      ours     Envoy  ratio      ours     Envoy  ratio",
-);
+/// Returns the header of the table.
+pub(crate) fn header(reference: Implementation) -> String {
+    let metrics = "                requests/s               CPU us/request                  p99 us              MiB resident";
+    format!(
+        "{metrics}\n{:10}{}",
+        "",
+        format!("{:>9} {:>9} {:>6}", "ours", reference.name(), "ratio").repeat(METRICS.len())
+    )
+}
 
 fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut sorted: Vec<f64> = values.collect();
@@ -55,24 +59,24 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 
 impl Row {
     pub(crate) fn new(name: &'static str) -> Self {
-        Self { name, ours: Vec::new(), envoy: Vec::new() }
+        Self { name, ours: Vec::new(), theirs: Vec::new() }
     }
 
     pub(crate) fn add(&mut self, implementation: Implementation, sample: Sample) {
         match implementation {
             Implementation::Ours => self.ours.push(sample),
-            Implementation::Envoy => self.envoy.push(sample),
+            Implementation::Envoy | Implementation::Baseline(_) => self.theirs.push(sample),
         }
     }
 
     /// Returns the medians of both programs, and the median of the ratios.
     fn compare(&self, value: fn(&Sample) -> f64) -> (f64, f64, f64) {
-        let ratios = self.ours.iter().zip(&self.envoy).map(|(ours, envoy)| value(ours) / value(envoy));
-        (median(self.ours.iter().map(value)), median(self.envoy.iter().map(value)), median(ratios))
+        let ratios = self.ours.iter().zip(&self.theirs).map(|(ours, theirs)| value(ours) / value(theirs));
+        (median(self.ours.iter().map(value)), median(self.theirs.iter().map(value)), median(ratios))
     }
 
     fn max_other_load(&self) -> f64 {
-        self.ours.iter().chain(&self.envoy).map(|sample| sample.other).fold(0.0, f64::max)
+        self.ours.iter().chain(&self.theirs).map(|sample| sample.other).fold(0.0, f64::max)
     }
 }
 
@@ -80,10 +84,10 @@ impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:<10}", self.name)?;
         for (_, value) in METRICS {
-            let (ours, envoy, ratio) = self.compare(value);
-            if envoy > 0.0 {
-                let digits = usize::from(envoy < 1000.0);
-                write!(f, "{ours:>9.digits$} {envoy:>9.digits$} {ratio:>6.2}")?;
+            let (ours, theirs, ratio) = self.compare(value);
+            if theirs > 0.0 {
+                let digits = usize::from(theirs < 1000.0);
+                write!(f, "{ours:>9.digits$} {theirs:>9.digits$} {ratio:>6.2}")?;
             } else {
                 write!(f, "{:>9} {:>9} {:>6}", "-", "-", "-")?;
             }
@@ -104,15 +108,16 @@ pub(crate) fn warning(rows: &[Row]) -> Option<String> {
 }
 
 /// Returns the results and the samples of all rounds.
-pub(crate) fn json(rows: &[Row]) -> Value {
+pub(crate) fn json(rows: &[Row], reference: Implementation) -> Value {
+    let key = reference.name().to_lowercase();
     let row_json = |row: &Row| {
         let mut value = json!({"case": row.name, "other_work": row.max_other_load()});
         for (name, metric) in METRICS {
-            let (ours, envoy, ratio) = row.compare(metric);
-            if envoy > 0.0 {
+            let (ours, theirs, ratio) = row.compare(metric);
+            if theirs > 0.0 {
                 let samples_json = |samples: &[Sample]| samples.iter().map(metric).collect::<Vec<_>>();
-                value[name] = json!({"ours": ours, "envoy": envoy, "ratio": ratio,
-                    "rounds": {"ours": samples_json(&row.ours), "envoy": samples_json(&row.envoy)}});
+                value[name] = json!({"ours": ours, &key: theirs, "ratio": ratio,
+                    "rounds": {"ours": samples_json(&row.ours), &key: samples_json(&row.theirs)}});
             }
         }
         value
