@@ -52,10 +52,9 @@ impl MemberSite {
         Self { address: machine.v4, machine: Some(machine.clone()), settings: String::new() }
     }
 
-    /// Returns the address for operators. On a machine of its own it is loopback, because the admin API has
-    /// no TLS.
+    /// Returns the address for operators. It is always loopback, because the admin API has no TLS.
     fn admin(&self, port: u16) -> SocketAddr {
-        let address = if self.machine.is_some() { Ipv4Addr::LOCALHOST } else { self.address };
+        let address = if self.address.is_loopback() { self.address } else { Ipv4Addr::LOCALHOST };
         SocketAddr::from((address, port))
     }
 
@@ -83,6 +82,12 @@ impl Cluster {
     /// Does the same as [`Cluster::start`], with one member on each machine.
     pub async fn start_on(folder: &Path, machines: &[Machine]) -> anyhow::Result<Self> {
         Self::start_at(folder, machines.iter().map(MemberSite::of).collect()).await
+    }
+
+    /// Starts a single member at an address of the network in which the test runs, with additional settings.
+    pub async fn start_alone(folder: &Path, address: Ipv4Addr, settings: &str) -> anyhow::Result<Self> {
+        Self::start_at(folder, vec![MemberSite { address, machine: None, settings: settings.to_owned() }])
+            .await
     }
 
     async fn start_at(folder: &Path, sites: Vec<MemberSite>) -> anyhow::Result<Self> {

@@ -67,6 +67,12 @@ impl Istiod {
         self.program.pid()
     }
 
+    /// Describes the processor time and the memory that the process has used.
+    pub fn usage(&self) -> anyhow::Result<String> {
+        let (resident, peak) = (self.program.resident()? / 1024, self.program.peak_resident()? / 1024);
+        Ok(format!("{:.1?} of processor time, {resident} MiB, peak {peak} MiB", self.program.cpu_time()?))
+    }
+
     /// Kills the process with SIGKILL.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         self.program.kill()

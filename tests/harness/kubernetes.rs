@@ -96,6 +96,12 @@ impl Kubernetes {
         Namespace::create(self.clone(), prefix, labels).await
     }
 
+    /// Returns the process with the API server and the kubelet. Pods run on while it is stopped.
+    #[must_use]
+    pub fn pid(&self) -> u32 {
+        self.pid
+    }
+
     /// Returns the path at which the test reaches a file of the node, such as `/etc/cni/net.d`.
     #[must_use]
     pub fn node_path(&self, path: &str) -> PathBuf {

@@ -72,9 +72,19 @@ impl Program {
 
     /// Returns the resident memory in KiB.
     pub fn resident(&self) -> anyhow::Result<u64> {
+        self.memory("VmRSS:")
+    }
+
+    /// Returns the highest resident memory so far in KiB.
+    pub fn peak_resident(&self) -> anyhow::Result<u64> {
+        self.memory("VmHWM:")
+    }
+
+    fn memory(&self, field: &str) -> anyhow::Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        line.and_then(|kib| kib.trim().strip_suffix(" kB")?.parse().ok()).context("no VmRSS")
+        let line = status.lines().find_map(|line| line.strip_prefix(field));
+        line.and_then(|kib| kib.trim().strip_suffix(" kB")?.parse().ok())
+            .with_context(|| format!("no {field}"))
     }
 
     /// Returns the CPU time of all threads.

@@ -2,10 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::api::types::SourceRow;
+
+/// Number of events that the status shows.
+const MAX_EVENTS: usize = 2;
+/// Time for which the status shows an event.
+const EVENT_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Status of a cluster, to which all of its tasks contribute. Clones share it.
 #[derive(Debug, Clone)]
@@ -22,8 +28,8 @@ pub(crate) struct Report {
     /// Objects that cannot be used, by part.
     pub(super) problems: BTreeMap<String, Vec<String>>,
     pub(super) services: ServiceCounts,
-    /// Latest notable event, and its time.
-    event: Option<(String, Instant)>,
+    /// Latest notable events with their times, newest first.
+    events: Vec<(String, Instant)>,
 }
 
 /// Services that the mesh has from a cluster.
@@ -73,10 +79,12 @@ impl Reports {
         }
     }
 
-    /// Logs an event, and shows it in the status until the next one.
+    /// Logs an event, and shows it in the status for a while.
     pub(super) fn record_event(&self, event: String) {
         tracing::warn!(cluster = &*self.cluster, event, "unexpected change in Kubernetes cluster");
-        self.lock().event = Some((event, Instant::now()));
+        let events = &mut self.lock().events;
+        events.insert(0, (event, Instant::now()));
+        events.truncate(MAX_EVENTS);
     }
 
     pub(super) fn set_services(&self, services: ServiceCounts) {
@@ -89,7 +97,7 @@ impl Reports {
 
     /// Returns the row of the cluster in `istioctl sources`.
     pub(crate) fn row(&self, member: u64) -> SourceRow {
-        let Report { failures, problems, services, event } = self.current();
+        let Report { failures, problems, services, events } = self.current();
         let state = match (failures.is_empty(), services.held, services.synced) {
             (false, ..) => "failing",
             (true, 1.., _) => "holding",
@@ -103,9 +111,10 @@ impl Reports {
         });
         let held = (services.held > 0)
             .then(|| format!("{} services vanished at once and are kept for now", services.held));
-        let event = event.map(|(event, at)| format!("{}s ago, {event}", at.elapsed().as_secs()));
-        let messages: Vec<_> =
-            [failure, held, event, problems.into_values().flatten().next()].into_iter().flatten().collect();
+        let recent = events.into_iter().filter(|(_, at)| at.elapsed() < EVENT_LIFETIME);
+        let events = recent.map(|(event, at)| format!("{}s ago, {event}", at.elapsed().as_secs()));
+        let problem = problems.into_values().flatten().next();
+        let messages: Vec<_> = failure.into_iter().chain(held).chain(events).chain(problem).collect();
         SourceRow {
             name: format!("kubernetes/{}", self.cluster),
             state: state.to_owned(),
