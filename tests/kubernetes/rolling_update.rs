@@ -20,6 +20,8 @@ spec: {mtls: {mode: STRICT}}";
 fn workload(name: &str, replicas: u32) -> String {
     let annotations = "    metadata:\n      annotations: {sidecar.istio.io/proxyCPU: 200m}\n";
     let objects = web(name, "v1", replicas).replace("    metadata:\n", annotations);
+    // On a busy machine Kubernetes needs several seconds to take a deleted pod out of the endpoints.
+    let objects = objects.replace("env: [", "env: [{name: SHUTDOWN_DELAY, value: 5s}, ");
     format!("{objects}          resources: {{requests: {{cpu: 100m}}}}\n")
 }
 
