@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
 use anyhow::{Context, ensure};
+use kube::client::Body;
 use serde_json::{Value, json};
 use tests::kubernetes::{ApiServer, until};
 use tests::program::{Program, program_path};
@@ -57,7 +58,9 @@ impl Revision {
                 let url = format!("https://{ip}:15017{}", text(webhook, "/clientConfig/service/path"));
                 *webhook.get_mut("clientConfig").context("a client configuration")? = json!({"url": url});
             }
-            let definition = kind == "CustomResourceDefinition" && name == "default";
+            // Each definition costs the API server time, and only these two are used.
+            let used = ["Gateway", "ProxyConfig"].contains(&text(&object, "/spec/names/kind"));
+            let definition = used && name == "default";
             if definition || kind == "ConfigMap" || kind.ends_with("WebhookConfiguration") {
                 server.apply(&object.to_string()).await?;
             }
@@ -93,13 +96,41 @@ async fn namespace(server: &ApiServer, name: &str, labels: Labels) -> anyhow::Re
     server.create("/api/v1/namespaces", &json!({"metadata": metadata})).await.map(drop)
 }
 
+fn pod(mut metadata: Value) -> Value {
+    if let Some(fields) = metadata.as_object_mut() {
+        fields.insert("name".to_owned(), "a".into());
+    }
+    let container = json!({"name": "app", "image": "app:1", "readinessProbe": {"tcpSocket": {"port": 80}}});
+    json!({"metadata": metadata, "spec": {"serviceAccountName": "default", "containers": [container]}})
+}
+
 /// Returns a pod as the API server would store it.
 async fn admit(server: &ApiServer, namespace: &str, metadata: Value) -> anyhow::Result<Value> {
-    let mut metadata = metadata;
-    metadata.as_object_mut().context("metadata")?.insert("name".to_owned(), "a".into());
-    let container = json!({"name": "app", "image": "app:1", "readinessProbe": {"tcpSocket": {"port": 80}}});
-    let pod = json!({"metadata": metadata, "spec": {"containers": [container]}});
-    server.create(&format!("/api/v1/namespaces/{namespace}/pods?dryRun=All"), &pod).await
+    server.create(&format!("/api/v1/namespaces/{namespace}/pods?dryRun=All"), &pod(metadata)).await
+}
+
+/// Sends JSON, and returns the response whatever its status is.
+async fn post(client: &kube::Client, path: &str, body: &Value) -> anyhow::Result<::http::Response<Body>> {
+    let request = ::http::Request::post(path).header("content-type", "application/json");
+    Ok(client.send(request.body(Body::from(body.to_string().into_bytes()))?).await?)
+}
+
+/// Checks the answers to reviews that no API server of the mesh sends.
+async fn check_direct_calls(ip: Ipv4Addr, root: &Path) -> anyhow::Result<()> {
+    let mut config = kube::Config::new(format!("https://{ip}:15017").parse()?);
+    let roots = ca::x509::certificates_from_pem(&std::fs::read(root)?)?;
+    config.root_cert = Some(roots.iter().map(|root| root.to_vec()).collect());
+    let client = kube::Client::try_from(config)?;
+    let review = json!({"request": {"uid": "1", "operation": "CREATE", "namespace": "shop", "object": pod(json!({}))}});
+    for (path, expected) in
+        [("/inject/cluster/east", "JSONPatch"), ("/inject/cluster/west", "no credentials for")]
+    {
+        let answer = post(&client, path, &review).await?.into_body().collect_bytes().await?;
+        ensure!(String::from_utf8_lossy(&answer).contains(expected), "{path}: {answer:?}");
+    }
+    ensure!(post(&client, "/inject", &json!([])).await?.status() == 422);
+    ensure!(post(&client, "/inject", &json!("a".repeat(7 << 20))).await?.status() == 413);
+    Ok(())
 }
 
 /// Returns the revision that injects the pod of a row of [`PRECEDENCE`]; empty if none does.
@@ -169,6 +200,11 @@ async fn the_webhooks_follow_their_configuration() -> anyhow::Result<()> {
     let invalid = json!({"annotations": {"traffic.sidecar.istio.io/excludeOutboundIPRanges": "10.0.0.1"}});
     let refusal = format!("{:#}", admit(server, "shop", invalid).await.err().context("a refusal")?);
     assert!(refusal.contains("use 10.0.0.1/32"), "{refusal}");
+    let ignored = self::pod(json!({"annotations": {"sidecar.istio.io/statsCompression": "gzip"}}));
+    let response = post(&server.client, "/api/v1/namespaces/shop/pods?dryRun=All", &ignored).await?;
+    let headers = format!("{:?}", response.headers());
+    assert!(response.status() == 201 && headers.contains("statsCompression has no effect"), "{headers}");
+    check_direct_calls(istiod.ip, &folder.path().join("default/root-cert.pem")).await?;
     assert!(istiod.metric("sidecar_injection_failure_total").await? >= 1.0);
     assert!(istiod.metric("sidecar_injection_success_total").await? >= 1.0);
 

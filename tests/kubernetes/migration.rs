@@ -1,33 +1,25 @@
 //! Migration of a namespace between two control planes that share a root, as in `docs/migrate-from-istio.md`.
 
 use anyhow::ensure;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose};
 use serde_json::{Value, json};
 use tests::kubernetes::{Kubernetes, Namespace, Pod, until, web};
 use tests::text;
+use tests::tls::Authority;
 
 const STRICT: &str = "{apiVersion: security.istio.io/v1, kind: PeerAuthentication, metadata: {name: default}, \
                       spec: {mtls: {mode: STRICT}}}";
 
 /// Returns the Secret `cacerts` with an intermediate authority, and the root.
 fn cacerts() -> anyhow::Result<(Value, String)> {
-    let authority = |name: &str| {
-        let mut parameters = CertificateParams::default();
-        parameters.distinguished_name.push(DnType::CommonName, name);
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-        parameters
-    };
-    let root = CertifiedIssuer::self_signed(authority("root"), KeyPair::generate()?)?;
-    let key = KeyPair::generate()?;
-    let certificate = authority("cluster").signed_by(&key, &root)?.pem();
+    let root = Authority::new()?;
+    let intermediate = root.intermediate()?;
     let files = json!({
-        "ca-cert.pem": certificate,
-        "ca-key.pem": key.serialize_pem(),
-        "cert-chain.pem": format!("{certificate}{}", root.pem()),
-        "root-cert.pem": root.pem(),
+        "ca-cert.pem": intermediate.certificate,
+        "ca-key.pem": intermediate.key,
+        "cert-chain.pem": format!("{}{}", intermediate.certificate, root.certificate),
+        "root-cert.pem": root.certificate,
     });
-    Ok((json!({"metadata": {"name": "cacerts"}, "stringData": files}), root.pem()))
+    Ok((json!({"metadata": {"name": "cacerts"}, "stringData": files}), root.certificate))
 }
 
 /// Labels a namespace for a revision, restarts its application, and returns the new pod.
