@@ -127,7 +127,8 @@ impl View<'_> {
     #[must_use]
     pub fn commands(&self, record: &Record, now: u64) -> Vec<ClusterCommand> {
         let requests = self.open_requests(record);
-        let is_wanted = |id: &String| requests.values().any(|request| request.ticket == *id);
+        // A ticket outlives its request, which would otherwise look like a new one.
+        let is_wanted = |id: &String| record.requests.values().any(|request| request.ticket == *id);
         let unwanted = self.tickets().filter(|id| !is_wanted(id));
         let mut commands: Vec<_> =
             unwanted.map(|id| ClusterCommand::RevokeTicket { id: id.clone() }).collect();

@@ -132,6 +132,7 @@ fn a_request_is_admitted_once_and_forgotten_when_its_member_replicates() {
     assert_eq!(cluster.member(4).unwrap().replaces, Some(1));
     assert_eq!(step(&mut cluster, &status, NOW), (0, 1, 1), "the pod may not have received its number");
     status.progress.insert(4, Progress { matched: 10, active: true });
+    assert_eq!(step(&mut cluster, &status, NOW), (0, 0, 1));
     assert_eq!(step(&mut cluster, &status, NOW), (1, 0, 0));
     assert_eq!(step(&mut cluster, &status, NOW), (0, 0, 0));
 }
