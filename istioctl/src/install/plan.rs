@@ -111,7 +111,9 @@ pub(super) async fn installed_of_kind(
 
 async fn apply(cluster: &Cluster, object: &Object, dry_run: bool) -> anyhow::Result<Value> {
     cluster.apply(&object.path(), &object.json, dry_run).await.map_err(|error| {
-        let immutable = has_status(&error, 422) && error.to_string().contains("volumeClaimTemplates");
+        // Older versions of Kubernetes list the fields that may change instead.
+        let signs = ["volumeClaimTemplates", "updates to statefulset spec"];
+        let immutable = has_status(&error, 422) && signs.iter().any(|sign| error.to_string().contains(sign));
         let hint = if object.kind == STATEFUL_SET && immutable {
             "; pilot.persistence cannot change, so repeat the earlier values or install a new revision"
         } else {

@@ -34,8 +34,9 @@ impl Kubernetes {
         all.extend(VALUES.into_iter().flat_map(|value| ["--set", value]));
         all.extend(args);
         let result = self.istioctl_ok(&all).await;
-        // Dropping the handle would delete the namespace.
-        let system = std::mem::ManuallyDrop::new(Namespace::adopt(self, "istio-system"));
+        // Dropping the handle would delete the namespace. So it is leaked, and must not own a private cluster.
+        let unowned = Self { owned: None, ..self.clone() };
+        let system = std::mem::ManuallyDrop::new(Namespace::adopt(&unowned, "istio-system"));
         system.explain(result).await
     }
 }
