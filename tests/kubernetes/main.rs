@@ -5,7 +5,6 @@
 mod api_injection;
 mod api_install;
 mod api_resources;
-mod api_server;
 mod api_services;
 mod bookinfo;
 mod cluster;

@@ -171,6 +171,16 @@ fn every_invariant_in_the_architecture_names_a_test_that_exists() {
 }
 
 #[test]
+fn every_real_time_test_exists() {
+    let sources: Vec<String> = files("rs").iter().map(|p| fs::read_to_string(p).unwrap()).collect();
+    let list = fs::read_to_string(root().join("tests/real-time.txt")).unwrap();
+    for test in list.lines().filter(|line| !line.starts_with('#')) {
+        let definition = format!("fn {}(", test.rsplit("::").next().unwrap());
+        assert!(sources.iter().any(|s| s.contains(&definition)), "tests/real-time.txt: no test {test}");
+    }
+}
+
+#[test]
 fn the_readme_has_its_two_commands() {
     let text = fs::read_to_string(root().join("README.md")).unwrap();
     for command in ["cargo demo", "tests/run"] {
