@@ -2,6 +2,7 @@
 //!
 //! Modules whose names begin with `api_` use only `tests::kubernetes::ApiServer`, and also run without root.
 
+mod api_identity;
 mod api_injection;
 mod api_install;
 mod api_resources;
@@ -11,5 +12,6 @@ mod cluster;
 mod images;
 mod migration;
 mod one_mesh;
+mod pods;
 mod rolling_update;
 mod stateful_set;
