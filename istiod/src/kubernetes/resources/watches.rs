@@ -128,8 +128,9 @@ impl KindWatch {
             return self.try_version(self.version + 1);
         }
         // Deleting a definition deletes its resources, but is rarely meant to remove all policies at once.
-        let deletes = events.iter().any(|event| matches!(event, watch::Event::Deleted(_)));
-        if deletes && is_definition_deleted(self.cluster.client.clone(), kind).await {
+        let removes =
+            |event: &watch::Event<_>| matches!(event, watch::Event::Deleted(_) | watch::Event::Listed(_));
+        if events.iter().any(removes) && is_definition_deleted(self.cluster.client.clone(), kind).await {
             return self.try_version(kind.versions().len());
         }
         events.into_iter().map(|event| convert(&self.cluster, kind, event)).collect()
