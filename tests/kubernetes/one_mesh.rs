@@ -105,18 +105,17 @@ async fn wait_for_thirds(call: impl AsyncFn() -> Result<Value>) -> Result<()> {
 
 async fn start_pods(cluster: &Kubernetes) -> Result<Namespace> {
     let address = format!("global.remotePilotAddress={NODE}");
-    cluster
-        .install(&[
-            "--set",
-            "profile=remote",
-            "--set",
-            &address,
-            "--set",
-            "global.configCluster=true",
-            "--set",
-            "global.multiCluster.clusterName=east",
-        ])
-        .await?;
+    let values = [
+        "profile=remote",
+        &address,
+        "global.configCluster=true",
+        "global.multiCluster.clusterName=east",
+        "global.hub=localhost",
+        "global.tag=test",
+    ];
+    let mut args = vec!["install", "-y"];
+    args.extend(values.into_iter().flat_map(|value| ["--set", value]));
+    cluster.istioctl_ok(&args).await?;
     let namespace = cluster.namespace("shop", &[("istio-injection", "enabled")]).await?;
     for yaml in [POLICIES, &web("web", "v1", 1), &web("client", "v1", 1)] {
         namespace.apply(yaml).await?;
