@@ -215,9 +215,9 @@ async fn resources_are_copied_and_report_their_status() -> anyhow::Result<()> {
 
     client.agent.signal(Signal::SIGSTOP)?;
     let pending = async {
-        server
-            .patch(&web, &json!({"spec": {"trafficPolicy": {"loadBalancer": {"simple": "RANDOM"}}}}))
-            .await?;
+        // The change must reach the proxy; one that does not concern it needs no acknowledgement.
+        let policy = json!({"connectionPool": {"tcp": {"maxConnections": 7}}});
+        server.patch(&web, &json!({"spec": {"trafficPolicy": policy}})).await?;
         wait_for_reasons(&server, &web, &["Accepted", "NoProblems", "Pending"]).await
     };
     let pending = pending.await;
