@@ -25,7 +25,7 @@ image_add_program() {
     done
 }
 
-# image_write ROOT FILE NAME:TAG CONFIG [gzip]: writes an archive that containerd, Docker, Podman and skopeo read. CONFIG is the
+# image_write ROOT FILE NAME:TAG CONFIG [gzip]: writes an OCI image layout as an archive, with a manifest for Docker. CONFIG is the
 # object `config` of the image's configuration, as JSON.
 image_write() (
     root=$1 file=$2 name=$3 config=$4 compression=${5:-}
