@@ -42,11 +42,13 @@ fn a_kubernetes_service_precedes_service_entries_of_which_the_oldest_applies() {
     assert_eq!(namespace_of_service(&mesh, Some("z")), "b");
     assert_eq!(namespace_of_service(&mesh, Some("a")), "a");
 
-    let squatter = Mesh::default()
-        .with(vec![entry("b/squatter", json!({"hosts": ["x.com"], "endpoints": [{"address": "6.6.6.6"}]}))])
-        .and(Command::PutService {
-            service: Arc::new(service("x.com", "b", SourceId::Kubernetes("k".into()))),
-        });
+    let beside_service = |location: &str| {
+        let spec = json!({"hosts": ["x.com"], "location": location, "endpoints": [{"address": "6.6.6.6"}]});
+        let service = Arc::new(service("x.com", "b", SourceId::Kubernetes("k".into())));
+        Mesh::default().with(vec![entry("b/squatter", spec)]).and(Command::PutService { service })
+    };
+    assert_eq!(beside_service("MESH_INTERNAL").snapshot.endpoints("x.com").len(), 1, "they are one service");
+    let squatter = beside_service("MESH_EXTERNAL");
     assert!(squatter.snapshot.endpoints("x.com").is_empty(), "they are not merged");
     let conflict = squatter.snapshot.conflicts().next().unwrap();
     assert_eq!((conflict.declared_by.as_str(), conflict.namespace.as_str()), ("squatter", "b"));
