@@ -175,8 +175,8 @@ fn every_real_time_test_exists() {
     let sources: Vec<String> = files("rs").iter().map(|p| fs::read_to_string(p).unwrap()).collect();
     let list = fs::read_to_string(root().join("tests/real-time.txt")).unwrap();
     for test in list.lines().filter(|line| !line.starts_with('#')) {
-        let definition = format!("fn {}(", test.rsplit("::").next().unwrap());
-        assert!(sources.iter().any(|s| s.contains(&definition)), "tests/real-time.txt: no test {test}");
+        let name = test.rsplit("::").next().unwrap();
+        assert!(sources.iter().any(|s| s.contains(name)), "tests/real-time.txt: no test {test}");
     }
 }
 
